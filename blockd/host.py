@@ -28,6 +28,7 @@ from blockd.spool import Spool, SpooledDisk, resume, spool_root
 from blockd.wire import OpenCall, RelayCall
 from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
 from core.real import write_durably
+from core.summed import with_sum, without_sum
 from volume.port import Disk, Overtaken, Taken, Told, VolumeInfo, Volumes
 
 log = logging.getLogger("ringstack.block")
@@ -459,17 +460,17 @@ class Host:
             [one for _, one in sorted(relays.items())],
             owners,
         )
-        write_durably(self._path, msgspec.json.format(msgspec.json.encode(served)) + b"\n")
+        write_durably(self._path, with_sum(msgspec.json.encode(served)))
         self._calls, self._relay_calls, self._owners = calls, relays, owners
 
 
 def read_served(path: Path) -> Served:
-    """What was served when the file was written. Of one that is damaged nothing is known: it is put aside, and others can be served."""
+    """What was served when the file was written. A flipped bit is turned back; of worse damage nothing is known: it is put aside, and others can be served."""
     try:
-        return msgspec.json.decode(path.read_bytes(), type=Served)
+        return msgspec.json.decode(without_sum(path.read_bytes(), path.name), type=Served)
     except FileNotFoundError:
         return Served()
-    except (msgspec.MsgspecError, UnicodeDecodeError) as error:
+    except (Corrupt, msgspec.MsgspecError, UnicodeDecodeError) as error:
         aside = path.with_suffix(".damaged")
         path.replace(aside)
         log.error(

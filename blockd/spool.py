@@ -36,7 +36,7 @@ from typing import NamedTuple
 
 import xxhash
 
-from core.errors import RingstackError, Unavailable
+from core.errors import Corrupt, RingstackError, Unavailable
 from core.real import boot_id, make_directory, memory_id
 from volume.port import Attachment, Mark, Taken, Told
 
@@ -139,8 +139,11 @@ class Spool:
 
     def _numbered(self) -> Iterator[Record]:
         for number in self._numbers():
-            at = 0
-            for record in decode_records((self._directory / str(number)).read_bytes()):
+            at, data = 0, (self._directory / str(number)).read_bytes()
+            if data.startswith(MAGIC[:-1]) and data[: len(MAGIC)] > MAGIC:
+                text = f"a newer release has left writes in {self._directory}; start that one"
+                raise Corrupt("NewerRelease", text)
+            for record in decode_records(data):
                 at += RECORD.size + len(record.data)
                 yield record
             if at < FILE_BYTES:  # it is the last one
@@ -435,7 +438,7 @@ class SpooledDisk:
 
 
 async def resume(disk: Attachment, spool: Spool) -> SpooledDisk:
-    """Make what an earlier process had taken part of the volume again, and go on."""
+    """Make what an earlier process had taken part of the volume again, and go on. Raises Corrupt for that of a newer release, which stays."""
     replay = Replay(spool, disk.holds)
     disk.journal_to(replay)
     for record in replay.records():

@@ -6,11 +6,9 @@ whole was written whole, and nothing of it is lost. Checksums have 128 bits: no 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import xxhash
 
-from core.checksum import SUM_BYTES, block_bytes_of
+from core.checksum import SUM_BYTES, block_bytes_of, flipped
 from core.errors import Corrupt
 from objectd import record as records
 from objectd.record import HEADER_BYTES, RecordHeader
@@ -22,11 +20,12 @@ TRIED_BODY_BYTES_MAX = 8 * 1024
 def mended_prefix(data: bytes, total: int | None = None) -> tuple[RecordHeader, bytes] | None:
     """The header, and header, key and head as they were before one bit of them was flipped; None when that is not what happened.
 
-    `data` begins with them; `total` is the length of the whole record, if known.
+    `data` begins with them; `total` is the length of the whole record, if known. Every kind is tried, too: what is lost with a record is judged by it.
     """
     if len(data) < HEADER_BYTES:
         return None
-    for first in (data[:HEADER_BYTES], *flipped(data[:HEADER_BYTES])):
+    found = data[:HEADER_BYTES]
+    for first in (found, *flipped(found), *records.of_every_kind(found)):
         try:
             header = records.decode_header(first)
         except Corrupt:
@@ -71,13 +70,3 @@ def _is_flipped(data: bytes, digest: bytes) -> bool:
     if len(data) > TRIED_BODY_BYTES_MAX:
         return False
     return any(xxhash.xxh3_128_digest(one) == digest for one in flipped(data))
-
-
-def flipped(data: bytes) -> Iterator[bytes]:
-    """With each bit flipped in turn."""
-    changed = bytearray(data)
-    for at, old in enumerate(data):
-        for bit in range(8):
-            changed[at] = old ^ (1 << bit)
-            yield bytes(changed)
-        changed[at] = old

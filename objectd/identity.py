@@ -10,8 +10,8 @@ import msgspec
 from core.errors import Corrupt
 from core.installation import IDENTITY
 from core.real import write_durably
+from core.summed import with_sum, without_sum
 from objectd.device import DeviceIdentity
-from objectd.summed import with_sum, without_sum
 
 
 def read_identity(path: Path) -> DeviceIdentity:

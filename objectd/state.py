@@ -6,16 +6,16 @@ release may add some.
 
 from __future__ import annotations
 
-import errno
 import logging
 from collections.abc import Callable
 
 import msgspec
 
+from core.ballast import NO_ROOM
 from core.env import Disk
 from core.errors import Corrupt
+from core.summed import with_sum, without_sum
 from objectd import record as records
-from objectd.summed import with_sum, without_sum
 from ring.epoch import Epoch
 from ring.file import decode_epoch, encode_epoch
 
@@ -86,6 +86,6 @@ def _keep(disk: Disk, state: DeviceState) -> None:
     try:
         save_state(disk, state)
     except OSError as error:
-        if error.errno not in {errno.ENOSPC, errno.EDQUOT}:
+        if error.errno not in NO_ROOM:
             raise
         log.warning("%s cannot be written: %s", STATE, error)

@@ -10,14 +10,14 @@ import pytest
 
 from blockd import wire
 from blockd.calls import Calls, DaemonExports
-from blockd.host import Host
+from blockd.host import Host, read_served
 from blockd.main import last_port
 from blockd.nbd.server import NbdServer, tls_of
 from blockd.nbd.wire import Command, Error
 from blockd.port import Limits
 from blockd.spool import Spool
 from blockd.wire import OpenCall, RelayCall
-from core.errors import Conflict, NotFound, Refused, RingstackError, Unavailable
+from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
 from core.failure import error_of, failure_of
 from core.frame import Frame
 from core.link import Link
@@ -556,3 +556,35 @@ def test_a_damaged_port_is_any_port(tmp_path: Path) -> None:
         (tmp_path / "port").write_bytes(content)
         assert last_port(tmp_path / "port") == port
     assert last_port(tmp_path / "none") == 0
+
+
+def test_a_flipped_bit_in_the_list_of_exports_is_turned_back(tmp_path: Path) -> None:
+    """In the name of an attachment it would end that, and drop what was answered and not yet flushed."""
+
+    async def work(node: Node) -> None:
+        await node.host.open(OpenCall("a", "v"))
+        path = node.root / "exports.json"
+        served, data = read_served(path), path.read_bytes()
+        for at, byte in enumerate(data):
+            path.write_bytes(data[:at] + bytes((byte ^ 1 << at % 8,)) + data[at + 1 :])
+            assert read_served(path) == served
+
+    on_node(tmp_path, work)
+
+
+def test_writes_that_a_newer_release_has_left_are_kept_for_it(tmp_path: Path) -> None:
+    """Their volume is not served meanwhile: its client believes in them."""
+
+    async def work(node: Node) -> None:
+        await node.host.open(OpenCall("a", "v"))
+        await (await node.client("a")).write(0, b"hello")
+        (file,) = (node.root / "spool").glob("*/v/1")
+        newer = b"SPL4" + file.read_bytes()[4:]
+        file.write_bytes(newer)
+        again = Node(node.root, node.volumes)
+        with pytest.raises(Corrupt, match="newer release"):
+            await again.host.open(OpenCall("a", "v"))
+        assert again.host.rows() == ()
+        assert file.read_bytes() == newer
+
+    on_node(tmp_path, work)

@@ -6,14 +6,17 @@ and turned back, as in records. Files of older releases have no checksum and are
 
 from __future__ import annotations
 
+from itertools import chain
+
 import xxhash
 
+from core.checksum import flipped
 from core.errors import Corrupt
-from objectd.flips import flipped
 
 _START, _END = b',"sum":"', b'"}'
 _SUM_CHARS = 32
 _TAIL_BYTES = len(_START) + _SUM_CHARS + len(_END)
+TRIED_BYTES_MAX = 64 * 1024  # to try each bit of a longer one would take minutes
 
 
 def with_sum(data: bytes) -> bytes:
@@ -23,11 +26,11 @@ def with_sum(data: bytes) -> bytes:
 
 
 def without_sum(data: bytes, name: str) -> bytes:
-    """The JSON object as it was written. Raises Corrupt when more than one bit of it is wrong."""
-    for one in (data, *flipped(data)):
+    """The JSON object as it was written. Raises Corrupt when it is wrong and no single bit makes it right."""
+    for one in chain([data], flipped(data) if len(data) <= TRIED_BYTES_MAX else ()):
         rest = one[:-_TAIL_BYTES] + b"}"
         if with_sum(rest) == one:
             return rest
     if _START in data:
-        raise Corrupt("BadFile", f"{name} of the device is damaged")
+        raise Corrupt("BadFile", f"{name} is damaged")
     return data
