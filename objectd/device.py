@@ -37,7 +37,7 @@ from objectd.reclaim import Reclaim
 from objectd.record import BlobHead, Place, RegisterHead
 from objectd.registerrow import apply_register
 from objectd.rows import BlobRow, RegisterRow, StatsRow
-from objectd.segment_list import lost_segments, write_list
+from objectd.segment_list import lost_places, write_list
 from objectd.state import keep_ring, load_state, read_state, save_state
 from objectd.walk import Scanned
 from ring.epoch import Epoch
@@ -48,6 +48,7 @@ _POSITION = struct.Struct(">IQ")
 POSITION_KEY = rows.META_TABLE + b"position"
 CEILING_KEY = rows.META_TABLE + b"ceiling"
 COUNTS_KEY = rows.META_TABLE + b"counts"
+LOG_KEY = rows.META_TABLE + b"log"
 FULL_RESERVE_BYTES = 64 * limits.MIB  # kept for tombstones, fences and compaction
 LOW_BYTES = 4 * FULL_RESERVE_BYTES  # with less free space what is dead is given back at once
 # nor may what was deleted stay for long when less than this part of what lives is free
@@ -81,7 +82,7 @@ class Device:
         self.counted = read_state(disk) == self.state  # a full disk may not have taken it
         self.log = Log(disk, self.state.log_key)
         self.log.on_failure = self._distrust_index
-        self._listed: list[int] | None = None  # segments
+        self._listed: tuple[list[int], int] | None = None  # segments, and the active one
         self.lost: list[Place] = []  # of the log, of which nothing is known any more
         self._ranges = RangeStats(index, self.partition_of)
         self._segment_live: dict[int, int] = {}
@@ -172,24 +173,22 @@ class Device:
         """Bring the index up to the log: cut a torn tail, then replay what the index has not seen.
 
         When records are lost, the doubt is on the device before the index is: whoever trusts that does not look for them again.
-        Raises Corrupt when the log has lost what the index or other replicas may rely on, and OSError.
+        Raises Corrupt when the index is not that of this log as it is now, so that the next start makes it again; and OSError.
         """
         self._recovering = True
         self.lost.clear()
         segment, offset = self._load()
         if cut:
-            self._miss_segments()
-        if segment > self.log.active:
-            raise Corrupt(
-                "LogBehindIndex", "the log is shorter than its index: is it another disk?"
-            )
-        if cut:
+            self._miss_segments(segment, offset)
             self.log.recover_tail(offset if segment == self.log.active else 0)
-        for number in self.log.segments:
+        sizes = self.log.sizes
+        for number in sizes:
             if number < segment:
                 continue
             for scanned, front in self._logged(number, offset if number == segment else 0):
                 self.replay(scanned, front)
+        if any(live for number, live in self._segment_live.items() if number not in sizes):
+            raise Corrupt(BAD_ROW, "the index is older than what compaction has done")
         for place in self.lost:
             log.error("%s: segment %d, byte %d: %d bytes are lost", self.identity.name, *place)
         if self.lost:
@@ -198,25 +197,29 @@ class Device:
         if cut:
             self.commit_index()
 
-    def _miss_segments(self) -> None:
-        """What was in segments that are gone is lost. Raises Corrupt when the index still has it: the next start makes it again."""
-        gone = lost_segments(self.disk, self.state.opened, self.log.segments)
-        self.lost += [Place(number, 0, 0) for number in gone]
-        if gone and not self.rebuilding:
+    def _miss_segments(self, segment: int, offset: int) -> None:
+        """What was in segments that are gone or cut short is lost; the index has come so far. Raises Corrupt when it still has some of that."""
+        sizes = self.log.sizes
+        self.lost += lost_places(self.disk, sizes)
+        is_short = segment > self.log.active or offset > sizes.get(segment, offset)
+        if (self.lost or is_short) and not self.rebuilding:
             self.begin_doubt()
-            self.index.distrust()
-            self.list_segments()
-            raise Corrupt("LostSegment", f"segment {gone[0]} is missing; the index is made again")
+            raise Corrupt(BAD_ROW, "some of the log is missing; the index is made again")
 
     def list_segments(self, *, without: int = 0) -> None:
         """Note which segments there are; one that is to be removed is left out before. Raises OSError."""
-        segments = [number for number in self.log.kept if number != without]
-        if segments != self._listed:
-            write_list(self.disk, self.state.opened, segments)
-            self._listed = segments
+        sizes = self.log.sizes
+        active = max(sizes)
+        kept = {number: size for number, size in sizes.items() if size and number != without}
+        if (list(kept), active) != self._listed:
+            self._listed = None
+            if write_list(self.disk, kept, active):
+                self._listed = (list(kept), active)
 
     def _load(self) -> tuple[int, int]:
-        """Take over what the index says of itself; returns the place up to which it is complete."""
+        """Take over what the index says of itself; returns the place up to which it is complete. Raises Corrupt."""
+        if self.index.get(LOG_KEY) not in {None, self._log_row()}:  # earlier releases do not say
+            raise Corrupt(BAD_ROW, "the index is that of another log; it is made again")
         self._ranges.forget()
         self._segments_dirty.clear()
         self._segment_live = {
@@ -237,6 +240,9 @@ class Device:
         segment, offset = (0, 0) if stored is None else _POSITION.unpack(rows.without_sum(stored))
         self._committed = (segment, offset)
         return segment, offset
+
+    def _log_row(self) -> bytes:
+        return rows.pack_number(xxhash.xxh3_64_intdigest(self.state.log_key))
 
     def _logged(self, number: int, offset: int) -> Iterator[Hinted]:
         """Records of a segment, by its hint if there is one that can be used."""
@@ -466,6 +472,7 @@ class Device:
         self._segments_dirty.clear()
         counts = struct.pack(">QQ", self.blob_count, self.register_count)
         self.index.put(COUNTS_KEY, rows.with_sum(counts))
+        self.index.put(LOG_KEY, self._log_row())
         self.index.put(CEILING_KEY, rows.pack_number(self._stored_ceiling_us))
         self.index.put(POSITION_KEY, rows.with_sum(_POSITION.pack(*self._applied_position())))
 

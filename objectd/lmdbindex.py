@@ -4,7 +4,8 @@ One write transaction stays open between commits, so reads see every write witho
 Commits are not synced, because the log is the truth: killing the process loses nothing that was
 committed, but a power loss, or a disk that goes away, may tear the file. So an index is trusted only when it was closed cleanly
 (synced, marked) or when the kernel still has in memory what was written (`core.real.memory_id`) and no write of it has failed; otherwise
-it is removed and rebuilt from the log, and so is one of another format. A page that cannot be read, or is missing, ends the process (the
+it is removed and rebuilt from the log, and so is one of another format, and a file that is not as it was left: a copy may have been made
+while it was written. A page that cannot be read, or is missing, ends the process (the
 file is mapped into memory): so an index with which three processes in a row have not lived for long is not trusted either. When a full disk has no room for the mark, the index works and is not trusted later.
 """
 
@@ -12,6 +13,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import mmap
 import os
 import shutil
 from collections.abc import Iterator
@@ -19,6 +21,7 @@ from pathlib import Path
 from typing import Any
 
 import lmdb
+import xxhash
 
 from core.errors import Corrupt
 from core.real import make_directory, memory_id, write_durably
@@ -29,6 +32,7 @@ CLEAN = "clean"
 STARTS = "starts"  # how often it was opened by processes that died soon
 STARTS_MAX = 3
 DATA = "data.mdb"
+LEFT = "left"  # how the file was left by its last commit, or when it was closed
 DISORDER = "the keys of the index are not in order"  # a page was taken for another one
 FIRST_GENERATION = (0, 9)  # of LMDB: nothing is said of it
 DAMAGED = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.PageFullError, lmdb.CursorFullError)
@@ -63,6 +67,16 @@ class LmdbIndex:
             max_dbs=0,
         )
         self._txn: Any = self._env.begin(write=True)
+        self._note_change()
+
+    def _note_change(self) -> None:
+        """Where that fails, or the process ends before it, the index is made again."""
+        with contextlib.suppress(OSError):
+            fd = os.open(self._path / LEFT, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            try:
+                os.write(fd, _last_change(self._path))
+            finally:
+                os.close(fd)
 
     def get(self, key: bytes) -> bytes | None:
         """Value or None. Raises Corrupt when the file is damaged."""
@@ -132,6 +146,7 @@ class LmdbIndex:
         ) as error:  # LMDB names a full disk in several ways; the old state is whole
             raise OSError(errno.EIO, str(error)) from None
         finally:
+            self._note_change()
             self._txn = self._env.begin(write=True)
 
     def distrust(self) -> None:
@@ -151,7 +166,7 @@ class LmdbIndex:
         if clean and not self._distrusted:
             with contextlib.suppress(lmdb.Error, OSError):  # then it is trusted less, not wrong
                 self._env.sync(True)
-                write_durably(self._path / CLEAN, _mark(CLEAN.encode()))
+                _mark_clean(self._path)
         self._env.close()
 
 
@@ -163,7 +178,7 @@ def _failure(error: lmdb.Error) -> Corrupt | OSError:
 
 
 def copy_trusted(path: Path, to: Path) -> bool:
-    """Copy an index that nobody has open, mark and all; False when it would not be trusted."""
+    """Copy an index that nobody has open; False when it would not be trusted."""
     if not _trusted(path):
         return False
     make_directory(to)
@@ -172,7 +187,7 @@ def copy_trusted(path: Path, to: Path) -> bool:
         env.copy(str(to), compact=False)
     finally:
         env.close()
-    write_durably(to / CLEAN, (path / CLEAN).read_bytes())
+    _mark_clean(to)
     return True
 
 
@@ -187,15 +202,36 @@ def _trusted(path: Path) -> bool:
     try:
         written = (path / CLEAN).read_bytes()
         if written == _mark(CLEAN.encode()):
-            return True
+            left = path / LEFT  # earlier releases have none
+            return not left.exists() or left.read_bytes() == _last_commit(path)
         memory = memory_id(path)
         if not memory or written != _mark(memory):
+            return False
+        if (path / LEFT).read_bytes() != _last_change(path):
             return False
         with (path / DATA).open("rb") as data:
             os.fsync(data.fileno())
     except OSError:
         return False
     return True
+
+
+def _mark_clean(path: Path) -> None:
+    write_durably(path / LEFT, _last_commit(path))
+    write_durably(path / CLEAN, _mark(CLEAN.encode()))
+
+
+def _last_change(path: Path) -> bytes:
+    """Which file it is and when it was changed: no program can give that to a copy. As long as `_last_commit`."""
+    status = (path / DATA).stat()
+    return b"%016x%016x" % (status.st_ino, status.st_ctime_ns)
+
+
+def _last_commit(path: Path) -> bytes:
+    """Digest of the file's length and of its first two pages, in which LMDB names the last commit."""
+    with (path / DATA).open("rb") as data:
+        size = os.fstat(data.fileno()).st_size
+        return xxhash.xxh3_128_hexdigest(data.read(2 * mmap.PAGESIZE), size).encode()
 
 
 def _mark(text: bytes) -> bytes:

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from core import limits
+from core.ballast import NO_ROOM
 from core.env import Buffer, Disk, File
 from core.errors import Corrupt
 from objectd import record as records
@@ -180,7 +181,7 @@ class Log:
 
         A failed sync may have lost pages that later syncs would not report, so it is never retried.
         """
-        if error.errno in {errno.ENOSPC, errno.EDQUOT}:
+        if error.errno in NO_ROOM:
             try:
                 file.truncate(offset)
             except OSError as second:
@@ -274,18 +275,19 @@ class Log:
     @property
     def synced(self) -> tuple[int, int]:
         """The same, of the last segment that is known to be on the disk: it never goes back."""
-        last = max(self.kept, default=0)
-        return last, self._files[last].size if last else 0
-
-    @property
-    def kept(self) -> list[int]:
-        """Those whose names are durable: something was written to them."""
-        return [number for number in self.segments if self._files[number].size]
+        if size := self._files[self.active].size:
+            return self.active, size
+        return max((one for one in self.sizes.items() if one[1]), default=(0, 0))
 
     @property
     def segments(self) -> list[int]:
         """Numbers of all segments, oldest first."""
         return sorted(self._files)
+
+    @property
+    def sizes(self) -> dict[int, int]:
+        """Bytes of all segments, oldest first. A thread may ask while another segment is begun."""
+        return {number: file.size for number, file in sorted(self._files.copy().items())}
 
     def segment_bytes(self, number: int) -> int:
         """Length of a segment."""
@@ -308,14 +310,11 @@ class Log:
         was synced. Bodies are verified too, since a header may be whole and its body not. What is bad
         before the last mark, or before anything that was written behind its group, was whole once and stays, and so does what only one
         flipped bit keeps from being whole, or what is wrong and lacks no sector.
-        Raises Corrupt when bytes are missing, and when more is unreadable than one group can be: in a segment of the first releases, say,
+        Raises Corrupt when more is unreadable than one group can be: in a segment of the first releases, say,
         whose marks cannot be searched for.
         """
         file = self._files[self.active]
-        if offset > file.size:
-            raise Corrupt(
-                "LogBehindIndex", "the log is shorter than its index: is it another disk?"
-            )
+        assert offset <= file.size, "the index has nothing that the log lacks"
         if offset == file.size:
             return
         file.settle(offset)  # pages of a failed write may look as if they had been written
@@ -367,8 +366,8 @@ class Log:
 
     def walk_verified(self, segment: int, offset: int = 0) -> Iterator[Scanned]:
         """Records and marks of groups in order, bodies verified. Raises Corrupt as `scan`."""
-        file = Readable(self._file(segment))
-        return Walk(file, segment, self._log_key, verify_bodies=True).records(offset)
+        file, sealed = Readable(self._file(segment)), segment != self.active
+        return Walk(file, segment, self._log_key, verify_bodies=True, sealed=sealed).records(offset)
 
     def read_record(self, place: Place) -> bytes:
         """A whole record, blocking; zeros where the disk cannot read it."""

@@ -8,16 +8,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import errno
 import itertools
 import logging
+import os
 from functools import partial
 from pathlib import Path
 
 import msgspec
 import xxhash
 
+from core.ballast import NO_ROOM
+from core.errors import Corrupt
 from core.real import write_durably
+from core.summed import with_sum, without_sum
 from objectd.device import Device
 
 log = logging.getLogger("ringstack.objectd")
@@ -52,11 +55,14 @@ def doubt_older_copy(device: Device, opened: int, noted: Noted) -> None:
     now = noted_of(device)
     if noted.disk and now.disk and noted.disk != now.disk:
         log.error("device %s was another disk until now", device.identity.name)
-        device.begin_doubt()
+        device.begin_doubt(noted.ceiling_us)
         return
     opened_since = device.counted and opened >= device.state.opened
     if opened_since or (noted.segment, noted.offset) > device.log.synced:
         log.error("device %s is an older copy of itself", device.identity.name)
+        device.begin_doubt(noted.ceiling_us)
+    elif noted.ceiling_us > now.ceiling_us:  # damage has taken it, and the clock is behind
+        log.error("device %s has promised more than it knows", device.identity.name)
         device.begin_doubt(noted.ceiling_us)
 
 
@@ -67,13 +73,11 @@ class Note:
         self._device = device
         self._opened = known.with_suffix(".opened")
         self._synced = known.with_suffix(".synced")
-        self._kept = Noted()
+        self._written: dict[Path, bytes] = {}
 
     def check(self) -> None:
         """Cast doubt on a device that was put back to an older copy. Raises OSError."""
         doubt_older_copy(self._device, self._count(), self._read())
-        if self._device.counted:
-            self._write(self._opened, str(self._device.state.opened).encode())
         self.keep()
 
     def keep(self) -> None:
@@ -81,9 +85,9 @@ class Note:
         self._keep(noted_of(self._device))
 
     def _keep(self, noted: Noted) -> None:
-        if noted != self._kept:
-            self._write(self._synced, msgspec.json.encode(noted))
-            self._kept = noted
+        if self._device.counted:
+            self._write(self._opened, b"%d" % self._device.state.opened)
+        self._write(self._synced, with_sum(msgspec.json.encode(noted)))
 
     async def run(self) -> None:
         """Keep it for as long as the device is open."""
@@ -103,18 +107,35 @@ class Note:
         return 0
 
     def _read(self) -> Noted:
-        with contextlib.suppress(OSError, msgspec.MsgspecError):
-            return msgspec.json.decode(self._synced.read_bytes(), type=Noted)
+        with contextlib.suppress(OSError, Corrupt, msgspec.MsgspecError):
+            data = without_sum(self._synced.read_bytes().rstrip(), self._synced.name)
+            return msgspec.json.decode(data, type=Noted)
         return Noted()
 
-    @staticmethod
-    def _write(path: Path, data: bytes) -> None:
+    def _write(self, path: Path, data: bytes) -> None:
+        """What a full disk does not take is written the next time."""
+        if self._written.get(path) == data:
+            return
         try:
-            write_durably(path, data)
+            _replace(path, data)
         except OSError as error:
-            if error.errno not in {errno.ENOSPC, errno.EDQUOT}:
+            if error.errno not in NO_ROOM:
                 raise
             log.warning("%s cannot be written: %s", path, error)
+        else:
+            self._written[path] = data
+
+
+def _replace(path: Path, data: bytes) -> None:
+    """Without room for another file, over the one that is there: it is less than a sector, which is written whole. Raises OSError."""
+    try:
+        write_durably(path, data)
+    except OSError as error:
+        if error.errno not in NO_ROOM or not path.exists():
+            raise
+        with path.open("r+b", buffering=0) as file:
+            file.write(data.ljust(path.stat().st_size))
+            os.fsync(file.fileno())
 
 
 def forget_notes(known: Path) -> None:

@@ -129,6 +129,15 @@ decode_blob_head = msgspec.msgpack.Decoder(BlobHead).decode
 decode_forget_head = msgspec.msgpack.Decoder(ForgetHead).decode
 
 
+def is_register_head(head: bytes) -> bool:
+    """It reads as the head of a register."""
+    try:
+        decode_register_head(head)
+    except msgspec.MsgspecError:
+        return False
+    return True
+
+
 _LIMIT = struct.Struct("<IQ")
 
 
@@ -150,7 +159,7 @@ def drop_limit(key: bytes) -> Place | None:
 
 def pieces_of(kind: int, head: bytes) -> list[bytes]:
     """Blob ids of a DROP record; blob ids and fragments of a DROP_PIECES record."""
-    size = BLOB_ID_BYTES + (kind == DROP_PIECES)
+    size = piece_bytes(kind)
     return [head[start : start + size] for start in range(0, len(head), size)]
 
 
@@ -164,6 +173,17 @@ def encode_prefix(kind: int, key: bytes, head: bytes, body_bytes: int, wall_us: 
 def checksum_of(header: bytes | memoryview, rest: bytes) -> bytes:
     """What a record's checksum is when its header begins so, and its key and head are `rest`."""
     return xxhash.xxh3_128_digest(bytes(header[: _SUMMED.size]) + rest)
+
+
+def of_every_kind(header: bytes) -> list[bytes]:
+    """A header with each kind in the place of its own."""
+    at = len(MAGIC)
+    return [header[:at] + bytes((kind,)) + header[at + 1 :] for kind in sorted(KINDS)]
+
+
+def piece_bytes(kind: int) -> int:
+    """Length of each name in the head of a DROP or DROP_PIECES record."""
+    return BLOB_ID_BYTES + (kind == DROP_PIECES)
 
 
 def is_newer(data: bytes | memoryview) -> bool:

@@ -1,44 +1,62 @@
 """The list of a log's segments, beside them: compaction removes any of them, so only a list tells that one was lost.
 
-A file system that was repaired may lack files. What was in them must not be forgotten in silence.
+A file system that was repaired may lack files, or their ends. What was in them must not be forgotten in silence: where the list is wrong, a
+device learns again what it had, which costs time and nothing else.
 """
 
 from __future__ import annotations
 
-import errno
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import msgspec
 
+from core.ballast import NO_ROOM
 from core.env import Disk
 from core.errors import Corrupt
-from objectd.summed import with_sum, without_sum
+from core.summed import with_sum, without_sum
+from objectd.record import Place
 
 PATH = "log/segments"
 
 
 class SegmentList(msgspec.Struct, frozen=True):
-    """`opened`: the count of the device's opening in which it was written."""
+    """`sizes`: bytes that each of `segments` has at least. `active`: the one that was written; none from it on has been removed.
 
-    opened: int
+    Earlier releases tell neither.
+    """
+
     segments: Sequence[int]
+    sizes: Sequence[int] = ()
+    active: int = 0
 
 
-def write_list(disk: Disk, opened: int, segments: Sequence[int]) -> None:
-    """These have to be there from now on. On a full disk there is no list: space has to be given back all the same. Raises OSError."""
+def write_list(disk: Disk, sizes: Mapping[int, int], active: int) -> bool:
+    """These have to be there from now on. Raises OSError.
+
+    False on a full disk, where there is no list: space has to be given back all the same.
+    """
+    told = SegmentList(list(sizes), list(sizes.values()), active)
     try:
-        disk.write_file(PATH, with_sum(msgspec.json.encode(SegmentList(opened, segments))))
+        disk.write_file(PATH, with_sum(msgspec.json.encode(told)))
     except OSError as error:
-        if error.errno not in {errno.ENOSPC, errno.EDQUOT}:
+        if error.errno not in NO_ROOM:
             raise
         disk.remove(PATH)
+        return False
+    return True
 
 
-def lost_segments(disk: Disk, opened: int, segments: Sequence[int]) -> list[int]:
-    """Those on the list that are not there. `opened` as of now: older releases count, and keep no list, so an older one tells nothing."""
+def lost_places(disk: Disk, sizes: Mapping[int, int]) -> list[Place]:
+    """What is missing of a log whose segments have so many bytes. Of a list that is damaged: a place in segment 0, which there never is."""
     data = disk.read_file(PATH)
-    try:
-        told = msgspec.json.decode(without_sum(data or b"", PATH), type=SegmentList)
-    except (Corrupt, msgspec.MsgspecError):
+    if data is None:
         return []
-    return sorted(set(told.segments) - set(segments)) if told.opened >= opened - 1 else []
+    try:
+        told = msgspec.json.decode(without_sum(data, PATH), type=SegmentList)
+    except (Corrupt, msgspec.MsgspecError):
+        return [Place(0, 0, 0)]
+    sealed_since = range(told.active, max(sizes)) if told.active else ()
+    least = dict.fromkeys([*told.segments, *sealed_since], 1)
+    least.update(zip(told.segments, told.sizes, strict=False))
+    found = ((number, sizes.get(number, 0), size) for number, size in sorted(least.items()))
+    return [Place(number, has, size - has) for number, has, size in found if has < size]

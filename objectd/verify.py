@@ -24,6 +24,7 @@ UNCOMPARED = (
     b"Mposition",
     b"Mceiling",
     b"Mgeneration",
+    b"Mlog",
 )  # they depend on when the index was written
 
 

@@ -18,7 +18,7 @@ from core.env import File
 from core.errors import Corrupt
 from objectd import record as records
 from objectd.flips import mended_prefix
-from objectd.record import HEADER_BYTES, Place, RecordHeader
+from objectd.record import HEADER_BYTES, Place, RecordHeader, piece_bytes
 
 log = logging.getLogger("ringstack.objectd")
 
@@ -149,6 +149,16 @@ class Walk:
             offset += header.total
             if header.kind != records.GROUP:
                 read_bytes = SCAN_BYTES if header.total < SCAN_BYTES // 4 else SCAN_SPARSE_BYTES
+        self._check_end(offset)
+
+    def _check_end(self, offset: int) -> None:
+        """A sealed segment ends with a whole group. Raises Corrupt."""
+        missing = self._told_length(offset) if self._sealed else 0
+        if not missing:
+            return
+        if self._lost is None:
+            raise Corrupt("DamagedLog", f"segment {self._segment} is cut short at byte {offset}")
+        self._lost(Place(self._segment, offset, missing))
 
     def _learn_key(self, mark: Scanned) -> None:
         """The key in the marks of this segment counts, should the device have lost its own and have another now."""
@@ -191,7 +201,8 @@ class Walk:
             header = records.decode_header(self._file.read_now(offset, HEADER_BYTES))
         except Corrupt:
             return None
-        is_list = header.kind in {records.DROP, records.DROP_PIECES} and not header.key_bytes
+        rest = header.key_bytes + header.body_bytes + header.head_bytes % piece_bytes(header.kind)
+        is_list = header.kind in {records.DROP, records.DROP_PIECES} and not rest
         if not is_list or header.total != length or offset + length > self._file.size:
             return None
         log.error("segment %d, byte %d: a list of blobs is damaged", self._segment, offset)
@@ -238,6 +249,9 @@ class Walk:
         following = offset + header.total
         is_blob = (header.kind, header.key_bytes) == (records.BLOB, records.PIECE_BYTES)
         if not is_blob or not self._is_record(following):
+            return None
+        head = self._file.read_now(offset + HEADER_BYTES + header.key_bytes, header.head_bytes)
+        if records.is_register_head(head):  # with a name of one byte
             return None
         log.error("segment %d, byte %d: a blob is lost", self._segment, offset)
         return following

@@ -63,7 +63,7 @@ class Platter:
     def rot(self) -> str:
         """Spoil something that was durable long ago; returns what was hit.
 
-        Most often a bit flips in the body of a record, else anywhere, or a whole sector is lost.
+        Most often a bit flips in the body of a record, else anywhere, or a whole sector is lost, or the end of a sealed segment.
         """
         found = [
             (path, *record)
@@ -80,6 +80,9 @@ class Platter:
         at = self.rng.randrange(start if wild else body, end)
         data = self.files[path]
         if wild and self.rng.random() < 0.5:
+            if at % 2 and data is not self.segments()[-1]:
+                del data[start:]
+                return f"{path} from byte {start} on"
             at -= at % SECTOR_BYTES
             end = min(at + SECTOR_BYTES, max(end for one, *_, end in found if one == path))
             data[at:end] = bytes(end - at)

@@ -10,11 +10,12 @@ import asyncio
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from core.errors import Unavailable
+from core.errors import Corrupt, Unavailable
 from objectd import compact, rows
 from objectd.acceptor import RANGE_END
 from objectd.care import Care
 from objectd.device import Device, DeviceIdentity
+from objectd.index import BAD_ROW
 from objectd.memindex import MemoryIndex
 from objectd.note import Noted, doubt_older_copy, noted_of
 from objectd.placement import Placement
@@ -190,7 +191,13 @@ class ObjectNode:
         self._disk = SimDisk(self.platter)
         identity = DeviceIdentity(self.number, self.name, "sim", PART_POWER, SEED)
         kind = next((BROKEN_DEVICES[one] for one in sorted(broken & BROKEN_DEVICES.keys())), Device)
-        device = kind(env, self._disk, self.index, identity)
+        try:
+            device = kind(env, self._disk, self.index, identity)
+        except Corrupt as error:
+            if error.code != BAD_ROW:
+                raise
+            self.index = self.index.crash()  # as at the next try
+            device = kind(env, self._disk, self.index, identity)
         device.release = self.let_go
         for mutant in broken & BROKEN_ACCEPTORS.keys():
             device.acceptor = BROKEN_ACCEPTORS[mutant](device.acceptor.floor_us)

@@ -19,6 +19,7 @@ from core.installation import Installation
 from core.real import RealDisk, RealEnv, sync_directory
 from objectd.device import Device, DeviceIdentity
 from objectd.identity import read_identity
+from objectd.index import BAD_ROW
 from objectd.lmdbindex import LmdbIndex, copy_trusted
 from objectd.readonly import ReadOnlyDisk
 from objectd.state import save_state
@@ -130,9 +131,8 @@ def rebuild(installation: Installation, wanted: str, report: Report) -> int:
         shutil.rmtree(path / NEW, ignore_errors=True)
         disk = ReadOnlyDisk(path, REBUILT_FREE_BYTES)
         new = Device(RealEnv(), disk, LmdbIndex(path / NEW), identity)
-        old: Device | None = None
-        if copy_trusted(path / "index", Path(scratch) / "old"):
-            old = Device(RealEnv(), ReadOnlyDisk(path), LmdbIndex(Path(scratch) / "old"), identity)
+        old = _with_own_index(path, Path(scratch) / "old", identity)
+        if old is not None:
             old.write_accounts()
             new.write_accounts()
             _compare(old, new, report)
@@ -151,6 +151,20 @@ def rebuild(installation: Installation, wanted: str, report: Report) -> int:
         new.close(clean=True)
         _swap(path, keep=not report.clean)
     return read
+
+
+def _with_own_index(path: Path, scratch: Path, identity: DeviceIdentity) -> Device | None:
+    """A device on a copy of its index; None when a start would make that again. Raises Corrupt."""
+    if not copy_trusted(path / "index", scratch):
+        return None
+    index = LmdbIndex(scratch)
+    try:
+        return Device(RealEnv(), ReadOnlyDisk(path), index, identity)
+    except Corrupt as error:
+        index.close(clean=False)
+        if error.code != BAD_ROW:
+            raise
+        return None
 
 
 def _compare(old: Device, new: Device, report: Report) -> None:

@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from core.errors import Corrupt
 from objectd import rows
 from objectd.index import FORMAT, Index
-from objectd.lmdbindex import CLEAN, STARTS, LmdbIndex
+from objectd.lmdbindex import CLEAN, LEFT, STARTS, LmdbIndex
 from objectd.memindex import MemoryIndex
 from tests.small_disk import fill, small_disk
 
@@ -348,3 +348,27 @@ def test_a_copy_of_an_open_index_is_not_trusted(tmp_path: Path) -> None:
     assert (copied.get(b"k"), original.get(b"k")) == (None, b"1")
     for one in (copied, original):
         one.close(clean=False)
+
+
+@pytest.mark.parametrize("clean", [True, False])
+@pytest.mark.parametrize("names", [("data.mdb",), ("data.mdb", CLEAN, LEFT)])
+def test_a_copy_that_is_put_back_over_an_index_is_not_trusted(
+    tmp_path: Path, names: tuple[str, ...], clean: bool
+) -> None:
+    """It was made while the index was written; kernel, directory and file are the same as before."""
+    path = tmp_path / "index"
+    index = LmdbIndex(path)
+    index.put(b"k", b"1")
+    index.commit()
+    copy = {name: (path / name).read_bytes() for name in names}
+    changed_ns = (path / "data.mdb").stat().st_ctime_ns
+    index.put(b"k", b"2")
+    index.commit()
+    index.close(clean=clean)
+    last_ns = (path / "data.mdb").stat().st_ctime_ns
+    while (path / "data.mdb").stat().st_ctime_ns in {changed_ns, last_ns}:  # it moves in steps
+        for name, data in copy.items():
+            (path / name).write_bytes(data)
+    index = LmdbIndex(path)
+    assert index.get(b"k") is None
+    index.close(clean=False)

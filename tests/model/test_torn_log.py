@@ -472,22 +472,64 @@ def test_a_forged_record_inside_a_body_is_never_found() -> None:
         assert device.register(RANGE, name) is None
 
 
-def test_a_log_shorter_than_its_index_is_another_disk() -> None:
-    """Bytes that the index points to are missing: nothing may be built on that."""
-    built = Built(FIRST, LAST)
-    platter = built.platter
+@pytest.mark.parametrize("listed", [True, False])
+def test_a_log_shorter_than_its_index_has_lost_something(listed: bool) -> None:
+    """Nothing may be built on that index; the device opens without it, and learns again."""
+    platter = Built(FIRST, LAST).platter
 
     async def work(world: World) -> None:
         index = MemoryIndex()
         Device(world.env(), SimDisk(platter), index, IDENTITY)
         del platter.files[SEGMENT][-10:]
-        with pytest.raises(Corrupt) as caught:
-            Device(world.env(), SimDisk(platter), index.crash(), IDENTITY)
-        assert caught.value.code == "LogBehindIndex"
-        platter.files.clear()
-        with pytest.raises(Corrupt) as caught:
-            Device(world.env(), SimDisk(platter), index.crash(), IDENTITY)
-        assert caught.value.code == "LogBehindIndex"
+        if not listed:
+            del platter.files["log/segments"]
+        index = index.crash()
+        with pytest.raises(Corrupt, match="some of the log is missing"):
+            Device(world.env(), SimDisk(platter), index, IDENTITY)
+        assert Device(world.env(), SimDisk(platter), index.crash(), IDENTITY).state.doubt
+
+    run(work)
+
+
+def test_the_index_of_another_log_is_made_again() -> None:
+    """It ends where a record of this one does, so that nothing else would tell."""
+    ours, theirs = Built([("register", register(1))]), Built([("register", register(2))])
+
+    async def work(world: World) -> None:
+        save_state(SimDisk(theirs.platter), DeviceState(b"t" * 16))
+        index = MemoryIndex()
+        Device(world.env(), SimDisk(theirs.platter), index, IDENTITY)
+        with pytest.raises(Corrupt, match="another log"):
+            Device(world.env(), SimDisk(ours.platter), index, IDENTITY)
+        device = Device(world.env(), SimDisk(ours.platter), index.crash(), IDENTITY)
+        assert device.register(RANGE, b"name 1") is not None
+        assert device.register(RANGE, b"name 2") is None
+
+    run(work)
+
+
+@pytest.mark.parametrize("kind", sorted(records.KINDS))
+@pytest.mark.parametrize("more", [False, True])
+def test_no_record_is_lost_for_being_taken_for_another_kind(kind: int, more: bool) -> None:
+    """A blob, or a list of them, may be passed over in silence; a promise and a register may not, even when `more` is wrong."""
+    platter = Platter(random.Random(1), quiet())
+
+    async def work(world: World) -> None:
+        device = Device(world.env(), SimDisk(platter), MemoryIndex(), IDENTITY)
+        kept = register(1)[1]
+        device.write_ceiling(10**17, lambda _: None)
+        device.write_register(kept.accept(RANGE, b"n"), kept.body, lambda _: None)
+        await device.log.idle()
+        device.log.close_group()
+        await device.log.idle()
+        whole = dict(platter.files)
+        for met in list(device.log.scan(1)):
+            platter.files = {path: bytearray(data) for path, data in whole.items()}
+            platter.files[SEGMENT][met.place.offset + len(records.MAGIC)] = kind
+            platter.files[SEGMENT][met.place.offset + 16] ^= 0xFF * more
+            again = Device(world.env(), SimDisk(platter), MemoryIndex(), IDENTITY)
+            has_all = again.stored_ceiling_us == 10**17 and again.register(RANGE, b"n") is not None
+            assert (again.state.doubt or has_all) if more else has_all
 
     run(work)
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import os
 import shutil
 from pathlib import Path
 
@@ -25,6 +24,7 @@ from ring.build import build, build_all
 from ring.draft import Draft
 from ring.store import RingStore, local_devices
 from tests.model import rings
+from tests.small_disk import fill, small_disk
 from tests.virtual import World, run
 
 IDENTITY = DeviceIdentity(3, "d3", "ours", 10, 7)
@@ -285,7 +285,11 @@ def test_a_device_that_is_refused_again_and_again_takes_no_files_from_the_others
             await device.log.idle()
             device.log.roll()
         device.close(clean=True)
-        os.truncate(path / "log" / "00000005.seg", 10)
+        newer = bytearray(records.encode_prefix(records.CEILING, b"", b"", 0, 0))
+        newer[5] += 1
+        newer[32:] = records.checksum_of(bytes(newer), b"")
+        with (path / "log" / "00000005.seg").open("ab") as file:
+            file.write(newer)
         before = len(list(Path("/proc/self/fd").iterdir()))
         for _ in range(4):
             with pytest.raises(Corrupt):
@@ -466,5 +470,54 @@ def test_a_full_disk_casts_no_doubt_on_its_device(
             assert not await opened()
             assert not await opened()
         assert not await opened()
+
+    asyncio.run(work())
+
+
+def test_an_older_copy_is_known_although_the_machine_had_no_room_for_notes(tmp_path: Path) -> None:
+    """They are written over those that are there."""
+    path, copy = tmp_path / "d3", tmp_path / "copy"
+
+    async def doubt(known: Path) -> bool:
+        device = await open_device(RealEnv(), path, IDENTITY, known)
+        await write(device)
+        device.close(clean=True)
+        return bool(device.state.doubt)
+
+    async def work(system: Path) -> None:
+        assert not await doubt(system / "device-3")
+        shutil.copytree(path, copy)
+        fill(system)
+        assert not await doubt(system / "device-3")
+        shutil.rmtree(path)
+        copy.rename(path)
+        assert await doubt(system / "device-3")
+
+    with small_disk(tmp_path / "system", 2) as system:
+        asyncio.run(work(system))
+
+
+def test_a_promise_that_damage_has_taken_is_kept_although_the_clock_is_behind(
+    tmp_path: Path,
+) -> None:
+    """The machine knows how far it went."""
+    path, known = tmp_path / "d3", tmp_path / "known" / "device-3"
+
+    async def work() -> None:
+        device = await open_device(RealEnv(), path, IDENTITY, known)
+        far_us = device.env.wall_us() + 10**12
+        device.write_ceiling(far_us, lambda _: None)
+        await device.log.idle()
+        device.acceptor.ceiling_synced(far_us)
+        device.log.close_group()
+        await device.log.idle()
+        device.close(clean=True)
+        shutil.rmtree(path / "index")
+        with (path / "log" / "00000001.seg").open("r+b") as file:
+            file.seek(records.mark_bytes(1))
+            file.write(b"?" * records.HEADER_BYTES)
+        device = await open_device(RealEnv(), path, IDENTITY, known)
+        assert device.acceptor.floor_us >= far_us
+        device.close(clean=True)
 
     asyncio.run(work())

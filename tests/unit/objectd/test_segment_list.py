@@ -7,8 +7,13 @@ import errno
 import pytest
 
 from core.errors import Corrupt
+from core.summed import with_sum
 from objectd import compact, wire
-from objectd.segment_list import lost_segments, write_list
+from objectd import record as records
+from objectd.log import segment_path
+from objectd.scrub import Scrub
+from objectd.segment_list import PATH, lost_places, write_list
+from objectd.state import load_state
 from sim.disk import SimDisk
 from tests.unit.objectd.node import Node, ballot, body_parts
 from tests.unit.objectd.test_compact import BIG, drop, seal
@@ -26,7 +31,7 @@ def test_what_was_in_a_lost_segment_is_learned_again(power_loss: bool) -> None:
         node.device.commit_index()
         del node.platter.files["log/00000001.seg"]
         if not power_loss:
-            with pytest.raises(Corrupt, match="segment 1 is missing"):
+            with pytest.raises(Corrupt, match="some of the log is missing"):
                 await node.restart()
         await node.restart(power_loss=power_loss)
         assert node.device.register_count == 1
@@ -68,13 +73,100 @@ def test_a_segment_of_the_disk_that_took_its_place_stays() -> None:
     on_node(work)
 
 
-def test_a_list_that_an_older_release_has_left_behind_tells_nothing() -> None:
-    """That release has compacted without it."""
+async def sealed_three(node: Node) -> None:
+    """Segments 1 to 3 hold a register each, and the list was written while the second was."""
+    for number in range(3):
+        assert (await node.accept(b"%d" % number, ballot(5), body_parts(1))).status == wire.OK
+        if number == 1:
+            node.device.list_segments()
+        await seal(node)
+
+
+@pytest.mark.parametrize("segment", [1, 2, 3])
+@pytest.mark.parametrize("left_bytes", [None, 0, records.mark_bytes(1)])
+def test_a_segment_that_is_gone_or_cut_short_is_missed(
+    segment: int, left_bytes: int | None
+) -> None:
+    """Where a record ends nothing in it tells of more; and of those begun since the list was written none may be missing."""
 
     async def work(node: Node) -> None:
-        write_list(node.disk, 5, [1, 2])
-        assert lost_segments(node.disk, 6, [2]) == [1]
-        assert lost_segments(node.disk, 7, [2]) == []
+        await sealed_three(node)
+        path = segment_path(segment)
+        if left_bytes is None:
+            del node.platter.files[path]
+        else:
+            del node.platter.files[path][left_bytes:]
+        await node.restart(power_loss=True)
+        assert node.device.state.doubt
+        await node.device.end_doubt()
+        await Scrub(node.device).round()
+        await compact.upkeep(node.device)
+        await node.restart(power_loss=True)
+        assert not node.device.state.doubt
+
+    on_node(work)
+
+
+def test_a_lost_segment_is_missed_however_often_an_opening_was_cut_short() -> None:
+    """To read a long log takes minutes."""
+
+    async def work(node: Node) -> None:
+        await sealed_three(node)
+        del node.platter.files[segment_path(1)]
+        for _ in range(3):
+            load_state(node.disk, bytes)
+        await node.restart(power_loss=True)
+        assert node.device.state.doubt
+
+    on_node(work)
+
+
+@pytest.mark.parametrize(
+    ("told", "lost"), [(with_sum(b'{"opened":1,"segments":[1,2]}'), [1]), (bytes(90), [0])]
+)
+def test_a_list_of_an_earlier_release_counts_and_a_damaged_one_is_a_loss(
+    told: bytes, lost: list[int]
+) -> None:
+    """What has taken the list may have taken a segment."""
+
+    async def work(node: Node) -> None:
+        node.disk.write_file(PATH, told)
+        assert [place.segment for place in lost_places(node.disk, {2: 100, 4: 0})] == lost
+
+    on_node(work)
+
+
+def test_the_list_of_a_large_disk_is_read() -> None:
+    """10 TB."""
+
+    async def work(node: Node) -> None:
+        sizes = dict.fromkeys(range(1, 40_000), 256 << 20)
+        write_list(node.disk, sizes, max(sizes))
+        assert lost_places(node.disk, sizes) == []
+
+    on_node(work)
+
+
+def test_an_index_from_before_a_compaction_is_made_again() -> None:
+    """Put back from a copy, it would name what has been dropped since, and the record of that is gone as well."""
+
+    async def work(node: Node) -> None:
+        await node.put_blob(b"d" * 16, BIG + BIG)
+        await seal(node)
+        node.device.commit_index()
+        older = node.index.crash()
+        await drop(node, b"d" * 16)
+        await node.put_blob(b"e" * 16, BIG + BIG)
+        await drop(node, b"e" * 16)
+        await seal(node)
+        while await compact.compact_once(node.device):
+            pass
+        node.index = older
+        with pytest.raises(Corrupt, match="older than"):
+            await node.restart()
+        await node.restart()
+        assert node.device.blob(b"d" * 16, 0) is None
+        assert not node.device.state.doubt
 
     on_node(work)
 
@@ -87,8 +179,8 @@ def test_a_full_disk_has_no_list_rather_than_an_old_one() -> None:
             raise OSError(errno.ENOSPC, "no space left on device")
 
     async def work(node: Node) -> None:
-        write_list(node.disk, 5, [1, 2])
-        write_list(Full(node.platter), 5, [2])
-        assert lost_segments(node.disk, 5, []) == []
+        assert write_list(node.disk, {1: 9, 2: 9}, 2)
+        assert not write_list(Full(node.platter), {2: 9}, 2)
+        assert lost_places(node.disk, {2: 9}) == []
 
     on_node(work)
