@@ -5,7 +5,6 @@ Older blobs have a checksum for each 16 or 64 KiB; how many there are tells whic
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from typing import NamedTuple
 
 import xxhash
@@ -62,13 +61,3 @@ def block_bytes_of(size: int, sums: bytes) -> int:
         if count == -(-size // block_bytes) < -(-size // SUM_BLOCK_BYTES):
             return block_bytes
     return SUM_BLOCK_BYTES
-
-
-def flipped(data: bytes) -> Iterator[bytes]:
-    """With each bit flipped in turn."""
-    changed = bytearray(data)
-    for at, old in enumerate(data):
-        for bit in range(8):
-            changed[at] = old ^ (1 << bit)
-            yield bytes(changed)
-        changed[at] = old

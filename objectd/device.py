@@ -15,6 +15,7 @@ import logging
 import struct
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterator, Sequence
+from typing import NoReturn
 
 import msgspec
 import xxhash
@@ -30,16 +31,17 @@ from objectd.counted import while_counted
 from objectd.damage import Damage
 from objectd.generation import Generation
 from objectd.hints import Hinted, hint_path, read_hint
-from objectd.index import BAD_ROW, Index
+from objectd.index import BAD_ROW, LOST_LOG, MADE_AGAIN, Index
 from objectd.log import Log
 from objectd.rangestats import RangeStats
 from objectd.reclaim import Reclaim
 from objectd.record import BlobHead, Place, RegisterHead
 from objectd.registerrow import apply_register
 from objectd.rows import BlobRow, RegisterRow, StatsRow
+from objectd.segment_list import PATH as LIST_PATH
 from objectd.segment_list import lost_places, write_list
 from objectd.state import keep_ring, load_state, read_state, save_state
-from objectd.walk import Scanned
+from objectd.walk import Scanned, read_beside
 from ring.epoch import Epoch
 
 log = logging.getLogger("ringstack.objectd")
@@ -118,7 +120,7 @@ class Device:
             self._recover(cut=True)
             self.list_segments()
         except Exception as error:
-            if isinstance(error, Corrupt) and error.code == BAD_ROW:
+            if isinstance(error, Corrupt) and error.code in MADE_AGAIN:
                 index.distrust()  # the next start makes it again
             self.log.close()  # it is tried again for as long as the process lives
             raise
@@ -188,7 +190,7 @@ class Device:
             for scanned, front in self._logged(number, offset if number == segment else 0):
                 self.replay(scanned, front)
         if any(live for number, live in self._segment_live.items() if number not in sizes):
-            raise Corrupt(BAD_ROW, "the index is older than what compaction has done")
+            self._begin_again()  # or the index is from before a compaction: nobody can tell
         for place in self.lost:
             log.error("%s: segment %d, byte %d: %d bytes are lost", self.identity.name, *place)
         if self.lost:
@@ -203,18 +205,25 @@ class Device:
         self.lost += lost_places(self.disk, sizes)
         is_short = segment > self.log.active or offset > sizes.get(segment, offset)
         if (self.lost or is_short) and not self.rebuilding:
-            self.begin_doubt()
-            raise Corrupt(BAD_ROW, "some of the log is missing; the index is made again")
+            self._begin_again()
+
+    def _begin_again(self) -> NoReturn:
+        """The index has what the log has lost: that is noted, and the next start makes it again."""
+        self.begin_doubt()
+        raise Corrupt(LOST_LOG, "some of the log is missing; the index is made again")
 
     def list_segments(self, *, without: int = 0) -> None:
         """Note which segments there are; one that is to be removed is left out before. Raises OSError."""
         sizes = self.log.sizes
         active = max(sizes)
         kept = {number: size for number, size in sizes.items() if size and number != without}
-        if (list(kept), active) != self._listed:
-            self._listed = None
-            if write_list(self.disk, kept, active):
-                self._listed = (list(kept), active)
+        if (list(kept), active) == self._listed:
+            return
+        self._listed = None
+        if write_list(self.disk, kept, active):
+            self._listed = (list(kept), active)
+        elif without:  # space has to be given back all the same
+            self.disk.remove(LIST_PATH)
 
     def _load(self) -> tuple[int, int]:
         """Take over what the index says of itself; returns the place up to which it is complete. Raises Corrupt."""
@@ -247,7 +256,7 @@ class Device:
     def _logged(self, number: int, offset: int) -> Iterator[Hinted]:
         """Records of a segment, by its hint if there is one that can be used."""
         if not offset and number != self.log.active:
-            data = self.disk.read_file(hint_path(number))
+            data = read_beside(self.disk, hint_path(number))
             hinted = read_hint(data, number, self.log.segment_bytes(number))
             if hinted is not None:
                 yield from hinted

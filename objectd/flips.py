@@ -6,9 +6,11 @@ whole was written whole, and nothing of it is lost. Checksums have 128 bits: no 
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import xxhash
 
-from core.checksum import SUM_BYTES, block_bytes_of, flipped
+from core.checksum import SUM_BYTES, block_bytes_of
 from core.errors import Corrupt
 from objectd import record as records
 from objectd.record import HEADER_BYTES, RecordHeader
@@ -70,3 +72,13 @@ def _is_flipped(data: bytes, digest: bytes) -> bool:
     if len(data) > TRIED_BODY_BYTES_MAX:
         return False
     return any(xxhash.xxh3_128_digest(one) == digest for one in flipped(data))
+
+
+def flipped(data: bytes) -> Iterator[bytes]:
+    """With each bit flipped in turn."""
+    changed = bytearray(data)
+    for at, old in enumerate(data):
+        for bit in range(8):
+            changed[at] = old ^ (1 << bit)
+            yield bytes(changed)
+        changed[at] = old

@@ -14,6 +14,8 @@ from typing import Protocol
 FORMAT = 7  # of keys and values; an index of another format is removed and built again
 
 BAD_ROW = "BadRow"  # code of the error that says that the index is not what was written
+LOST_LOG = "LostLog"  # and of that which says that it has records that the log has lost
+MADE_AGAIN = frozenset({BAD_ROW, LOST_LOG})
 
 
 class Index(Protocol):

@@ -33,6 +33,7 @@ STARTS = "starts"  # how often it was opened by processes that died soon
 STARTS_MAX = 3
 DATA = "data.mdb"
 LEFT = "left"  # how the file was left by its last commit, or when it was closed
+COMMIT_NS = 2 * 10**9  # a commit takes milliseconds
 DISORDER = "the keys of the index are not in order"  # a page was taken for another one
 FIRST_GENERATION = (0, 9)  # of LMDB: nothing is said of it
 DAMAGED = (lmdb.CorruptedError, lmdb.PageNotFoundError, lmdb.PageFullError, lmdb.CursorFullError)
@@ -69,12 +70,17 @@ class LmdbIndex:
         self._txn: Any = self._env.begin(write=True)
         self._note_change()
 
-    def _note_change(self) -> None:
-        """Where that fails, or the process ends before it, the index is made again."""
+    def _note_change(self, ahead_ns: int = 0) -> None:
+        """Note when the file was changed last, or that it may be from now on for so long. Where that fails, the index is made again."""
         with contextlib.suppress(OSError):
+            status = (self._path / DATA).stat()
             fd = os.open(self._path / LEFT, os.O_WRONLY | os.O_CREAT | os.O_CLOEXEC, 0o600)
             try:
-                os.write(fd, _last_change(self._path))
+                until_ns = status.st_ctime_ns
+                if ahead_ns:
+                    os.utime(fd)  # it is the file system's clock that counts
+                    until_ns = os.fstat(fd).st_ctime_ns + ahead_ns
+                os.write(fd, b"%016x%016x" % (status.st_ino, until_ns))
             finally:
                 os.close(fd)
 
@@ -139,6 +145,7 @@ class LmdbIndex:
 
     def commit(self) -> None:
         """Hand everything to the kernel and begin again."""
+        self._note_change(COMMIT_NS)  # should the process be killed meanwhile
         try:
             self._txn.commit()
         except (
@@ -207,11 +214,11 @@ def _trusted(path: Path) -> bool:
         memory = memory_id(path)
         if not memory or written != _mark(memory):
             return False
-        if (path / LEFT).read_bytes() != _last_change(path):
+        if not _is_untouched(path):
             return False
         with (path / DATA).open("rb") as data:
             os.fsync(data.fileno())
-    except OSError:
+    except (OSError, ValueError):
         return False
     return True
 
@@ -221,10 +228,10 @@ def _mark_clean(path: Path) -> None:
     write_durably(path / CLEAN, _mark(CLEAN.encode()))
 
 
-def _last_change(path: Path) -> bytes:
-    """Which file it is and when it was changed: no program can give that to a copy. As long as `_last_commit`."""
-    status = (path / DATA).stat()
-    return b"%016x%016x" % (status.st_ino, status.st_ctime_ns)
+def _is_untouched(path: Path) -> bool:
+    """It is the same file, and was not changed since: no program can give a copy an earlier time of change. Raises OSError, ValueError."""
+    status, left = (path / DATA).stat(), (path / LEFT).read_bytes()
+    return status.st_ino == int(left[:16], 16) and status.st_ctime_ns <= int(left[16:], 16)
 
 
 def _last_commit(path: Path) -> bytes:

@@ -366,8 +366,8 @@ class Log:
 
     def walk_verified(self, segment: int, offset: int = 0) -> Iterator[Scanned]:
         """Records and marks of groups in order, bodies verified. Raises Corrupt as `scan`."""
-        file, sealed = Readable(self._file(segment)), segment != self.active
-        return Walk(file, segment, self._log_key, verify_bodies=True, sealed=sealed).records(offset)
+        file = Readable(self._file(segment))
+        return Walk(file, segment, self._log_key, verify_bodies=True).records(offset)
 
     def read_record(self, place: Place) -> bytes:
         """A whole record, blocking; zeros where the disk cannot read it."""

@@ -15,6 +15,7 @@ from core.env import Disk
 from core.errors import Corrupt
 from core.summed import with_sum, without_sum
 from objectd.record import Place
+from objectd.walk import read_beside
 
 PATH = "log/segments"
 
@@ -31,27 +32,26 @@ class SegmentList(msgspec.Struct, frozen=True):
 
 
 def write_list(disk: Disk, sizes: Mapping[int, int], active: int) -> bool:
-    """These have to be there from now on. Raises OSError.
-
-    False on a full disk, where there is no list: space has to be given back all the same.
-    """
-    told = SegmentList(list(sizes), list(sizes.values()), active)
+    """These have to be there from now on. False on a full disk, where the list stays as it was. Raises OSError."""
+    kept = [
+        number for number, size in sizes.items() if size
+    ]  # the name of an empty one is not durable
+    told = SegmentList(kept, [sizes[number] for number in kept], active)
     try:
         disk.write_file(PATH, with_sum(msgspec.json.encode(told)))
     except OSError as error:
         if error.errno not in NO_ROOM:
             raise
-        disk.remove(PATH)
         return False
     return True
 
 
 def lost_places(disk: Disk, sizes: Mapping[int, int]) -> list[Place]:
     """What is missing of a log whose segments have so many bytes. Of a list that is damaged: a place in segment 0, which there never is."""
-    data = disk.read_file(PATH)
-    if data is None:
-        return []
     try:
+        data = read_beside(disk, PATH)
+        if data is None:
+            return []
         told = msgspec.json.decode(without_sum(data, PATH), type=SegmentList)
     except (Corrupt, msgspec.MsgspecError):
         return [Place(0, 0, 0)]

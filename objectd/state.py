@@ -16,6 +16,7 @@ from core.env import Disk
 from core.errors import Corrupt
 from core.summed import with_sum, without_sum
 from objectd import record as records
+from objectd.walk import read_beside
 from ring.epoch import Epoch
 from ring.file import decode_epoch, encode_epoch
 
@@ -41,13 +42,14 @@ class DeviceState(msgspec.Struct, frozen=True):
 
 def read_state(disk: Disk) -> DeviceState | None:
     """The state that is on a device; None when it has none. Raises Corrupt when it cannot be read or a newer release wrote the log."""
-    data = disk.read_file(STATE)
+    data = read_beside(disk, STATE)
     if data is None:
         return None
     try:
         state = msgspec.json.decode(without_sum(data, STATE), type=DeviceState)
-    except msgspec.MsgspecError as error:
-        raise Corrupt("BadState", f"{STATE} of the device cannot be read: {error}") from None
+    except (Corrupt, msgspec.MsgspecError):
+        text = f"{STATE} of the device is damaged: remove it, and the device learns again from the others"
+        raise Corrupt("BadState", text) from None
     if state.record_version > records.VERSION:
         raise Corrupt(
             "NewerRelease",

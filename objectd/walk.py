@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from typing import NamedTuple
 
 from core import limits
-from core.env import File
+from core.env import Disk, File
 from core.errors import Corrupt
 from objectd import record as records
 from objectd.flips import mended_prefix
@@ -88,6 +88,17 @@ class Readable:
         return bytes(length)
 
 
+def read_beside(disk: Disk, path: str) -> bytes | None:
+    """A file beside the segments, None when there is none; one with a sector that cannot be read is empty. Raises OSError."""
+    try:
+        return disk.read_file(path)
+    except OSError as error:
+        if error.errno != errno.EIO:
+            raise
+    log.error("%s cannot be read", path)
+    return b""
+
+
 class Walk:
     """Of one segment. `lost` is told of bytes of which nothing is known any more; without it they are an error.
 
@@ -149,16 +160,6 @@ class Walk:
             offset += header.total
             if header.kind != records.GROUP:
                 read_bytes = SCAN_BYTES if header.total < SCAN_BYTES // 4 else SCAN_SPARSE_BYTES
-        self._check_end(offset)
-
-    def _check_end(self, offset: int) -> None:
-        """A sealed segment ends with a whole group. Raises Corrupt."""
-        missing = self._told_length(offset) if self._sealed else 0
-        if not missing:
-            return
-        if self._lost is None:
-            raise Corrupt("DamagedLog", f"segment {self._segment} is cut short at byte {offset}")
-        self._lost(Place(self._segment, offset, missing))
 
     def _learn_key(self, mark: Scanned) -> None:
         """The key in the marks of this segment counts, should the device have lost its own and have another now."""

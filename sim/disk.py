@@ -81,8 +81,8 @@ class Platter:
         data = self.files[path]
         if wild and self.rng.random() < 0.5:
             if at % 2 and data is not self.segments()[-1]:
-                del data[start:]
-                return f"{path} from byte {start} on"
+                del data[start + 1 :]
+                return f"{path} from byte {start + 1} on"
             at -= at % SECTOR_BYTES
             end = min(at + SECTOR_BYTES, max(end for one, *_, end in found if one == path))
             data[at:end] = bytes(end - at)

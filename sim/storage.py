@@ -15,7 +15,7 @@ from objectd import compact, rows
 from objectd.acceptor import RANGE_END
 from objectd.care import Care
 from objectd.device import Device, DeviceIdentity
-from objectd.index import BAD_ROW
+from objectd.index import MADE_AGAIN
 from objectd.memindex import MemoryIndex
 from objectd.note import Noted, doubt_older_copy, noted_of
 from objectd.placement import Placement
@@ -194,7 +194,7 @@ class ObjectNode:
         try:
             device = kind(env, self._disk, self.index, identity)
         except Corrupt as error:
-            if error.code != BAD_ROW:
+            if error.code not in MADE_AGAIN:
                 raise
             self.index = self.index.crash()  # as at the next try
             device = kind(env, self._disk, self.index, identity)

@@ -117,6 +117,10 @@ class Checker:
     def _judge_status(self, name: str, status: wire.DeviceStatus) -> None:
         if not (self._down or status.writable):
             self.report.find("read-only", f"{name} takes no writes")
+        if status.doubt:
+            self.report.find(
+                "away", f"{name} may have lost records, and learns them again from the others"
+            )
         if status.damaged:
             self.report.find("bad", f"{name}: {status.damaged} records that do not verify")
 

@@ -19,9 +19,10 @@ from core.installation import Installation
 from core.real import RealDisk, RealEnv, sync_directory
 from objectd.device import Device, DeviceIdentity
 from objectd.identity import read_identity
-from objectd.index import BAD_ROW
+from objectd.index import LOST_LOG, MADE_AGAIN
 from objectd.lmdbindex import LmdbIndex, copy_trusted
 from objectd.readonly import ReadOnlyDisk
+from objectd.segment_list import write_list
 from objectd.state import save_state
 from objectd.verify import SHOWN_MAX, differences, verify_device
 from ring.device import Device as RingDevice
@@ -94,10 +95,15 @@ class Offline:
             raise Corrupt("WrongDevice", f"{path} belongs to device {identity.device}")
         self._stack.enter_context(locked(path))
         scratch = self.scratch / f"d{one.id}"
-        if not copy_trusted(path / "index", scratch):
-            text = f"{one.name}: the index was not left clean; it is built from the log at the next start"
+        device, _ = _with_own_index(path, scratch, identity, self._report)
+        if device is None:
+            text = (
+                f"{one.name}: the index is not trusted; it is built from the log at the next start"
+            )
             self._report.notes.append(text)
-        return Device(RealEnv(), ReadOnlyDisk(path), LmdbIndex(scratch), identity)
+            device = Device(RealEnv(), ReadOnlyDisk(path), LmdbIndex(scratch), identity)
+        _report_lost(device, self._report)
+        return device
 
     def verify(self, *, deep: bool) -> None:
         """Each device against itself."""
@@ -131,19 +137,18 @@ def rebuild(installation: Installation, wanted: str, report: Report) -> int:
         shutil.rmtree(path / NEW, ignore_errors=True)
         disk = ReadOnlyDisk(path, REBUILT_FREE_BYTES)
         new = Device(RealEnv(), disk, LmdbIndex(path / NEW), identity)
-        old = _with_own_index(path, Path(scratch) / "old", identity)
+        old, has_lost = _with_own_index(path, Path(scratch) / "old", identity, report)
         if old is not None:
             old.write_accounts()
             new.write_accounts()
             _compare(old, new, report)
         else:
             report.notes.append("there was no trusted index to compare with")
-        for place in new.lost:
-            where = f"{identity.name}: segment {place.segment}, byte {place.offset}"
-            lost = f"{place.length} bytes are lost, and registers are learned again"
-            report.find("log", f"{where}: {lost}")
-        if new.lost:
-            save_state(RealDisk(path), new.state)  # before anybody trusts the new index
+        _report_lost(new, report)
+        if new.lost or has_lost:  # on the device before anybody trusts the new index
+            new.begin_doubt()
+            save_state(RealDisk(path), new.state)
+            write_list(RealDisk(path), new.log.sizes, new.log.active)
         read = new.recovered_records
         if old is not None:
             old.index.close(clean=False)
@@ -153,18 +158,29 @@ def rebuild(installation: Installation, wanted: str, report: Report) -> int:
     return read
 
 
-def _with_own_index(path: Path, scratch: Path, identity: DeviceIdentity) -> Device | None:
-    """A device on a copy of its index; None when a start would make that again. Raises Corrupt."""
+def _with_own_index(
+    path: Path, scratch: Path, identity: DeviceIdentity, report: Report
+) -> tuple[Device | None, bool]:
+    """A device on a copy of its index, None when a start would make that again; and whether it has what the log has lost. Raises Corrupt."""
     if not copy_trusted(path / "index", scratch):
-        return None
+        return None, False
     index = LmdbIndex(scratch)
     try:
-        return Device(RealEnv(), ReadOnlyDisk(path), index, identity)
+        return Device(RealEnv(), ReadOnlyDisk(path), index, identity), False
     except Corrupt as error:
         index.close(clean=False)
-        if error.code != BAD_ROW:
+        if error.code not in MADE_AGAIN:
             raise
-        return None
+        report.find("log", f"{identity.name}: {error.message}")
+        return None, error.code == LOST_LOG
+
+
+def _report_lost(device: Device, report: Report) -> None:
+    for place in device.lost:
+        where = f"{device.identity.name}: segment {place.segment}, byte {place.offset}"
+        report.find(
+            "log", f"{where}: {place.length} bytes are lost, and registers are learned again"
+        )
 
 
 def _compare(old: Device, new: Device, report: Report) -> None:

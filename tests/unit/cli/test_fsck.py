@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
 import shutil
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -16,12 +17,16 @@ from cli.fsck.checker import Checker
 from cli.fsck.command import fsck
 from cli.fsck.findings import KINDS, Report
 from core.installation import Installation
-from core.real import RealEnv
+from core.real import RealDisk, RealEnv
 from objectd import record as records
 from objectd import rows, wire
 from objectd.device import Device
+from objectd.identity import read_identity
+from objectd.lmdbindex import LmdbIndex
+from objectd.log import segment_path
 from objectd.main import open_device
 from objectd.placement import Placement
+from objectd.segment_list import write_list
 from objectd.server import ObjectServer
 from proxy.store.cluster import Cluster
 from proxy.store.record import ObjectName
@@ -363,3 +368,29 @@ def test_a_device_in_use_is_left_alone(tmp_path: Path) -> None:
 def test_every_kind_of_finding_is_explained() -> None:
     """In one line each."""
     assert all(text and "\n" not in text for text in KINDS.values())
+
+
+@pytest.mark.parametrize("trusted", [True, False])
+def test_what_a_log_has_lost_is_found_and_a_new_index_does_not_hide_it(
+    tmp_path: Path, trusted: bool
+) -> None:
+    """The old index tells, or else the list of segments; afterwards the device knows, and starts on its new index."""
+    data = tmp_path / "cloud"
+    stored(data)
+    path = data / "devices" / "d1"
+    segment = path / segment_path(1)
+    size = segment.stat().st_size
+    if trusted:
+        (path / "log" / "segments").unlink()
+    else:
+        write_list(RealDisk(path), {1: size}, 1)
+        shutil.rmtree(path / "index")
+    os.truncate(segment, size // 2)
+    for options in ((), ("--rebuild", "d1")):
+        code, report = told(data, *options)
+        assert code == 1
+        assert "log" in {one["kind"] for one in report["findings"]}
+    opened = Device(RealEnv(), RealDisk(path), LmdbIndex(path / "index"), read_identity(path))
+    assert opened.state.doubt
+    assert not opened.recovered_records
+    opened.close(clean=True)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import errno
+from itertools import product
 
 import pytest
 
@@ -10,12 +11,15 @@ from core.errors import Corrupt
 from core.summed import with_sum
 from objectd import compact, wire
 from objectd import record as records
+from objectd.device import Device
+from objectd.hints import hint_path
 from objectd.log import segment_path
+from objectd.memindex import MemoryIndex
 from objectd.scrub import Scrub
 from objectd.segment_list import PATH, lost_places, write_list
 from objectd.state import load_state
 from sim.disk import SimDisk
-from tests.unit.objectd.node import Node, ballot, body_parts
+from tests.unit.objectd.node import IDENTITY, Node, ballot, body_parts
 from tests.unit.objectd.test_compact import BIG, drop, seal
 from tests.unit.objectd.test_server import on_node
 
@@ -82,8 +86,10 @@ async def sealed_three(node: Node) -> None:
         await seal(node)
 
 
-@pytest.mark.parametrize("segment", [1, 2, 3])
-@pytest.mark.parametrize("left_bytes", [None, 0, records.mark_bytes(1)])
+@pytest.mark.parametrize(
+    ("segment", "left_bytes"),
+    [*product((1, 2, 3), (None, 0, 100)), *product((1, 2), [records.mark_bytes(1)])],
+)
 def test_a_segment_that_is_gone_or_cut_short_is_missed(
     segment: int, left_bytes: int | None
 ) -> None:
@@ -162,25 +168,80 @@ def test_an_index_from_before_a_compaction_is_made_again() -> None:
         while await compact.compact_once(node.device):
             pass
         node.index = older
-        with pytest.raises(Corrupt, match="older than"):
+        with pytest.raises(Corrupt, match="some of the log"):
             await node.restart()
         await node.restart()
         assert node.device.blob(b"d" * 16, 0) is None
+
+    on_node(work)
+
+
+class Full(SimDisk):
+    def write_file(self, path: str, data: bytes) -> None:
+        raise OSError(errno.ENOSPC, "no space left on device")
+
+
+def test_a_full_disk_keeps_its_list_until_a_segment_has_to_go() -> None:
+    """Compaction is what makes room there, and must not wait for any."""
+
+    async def work(node: Node) -> None:
+        await sealed_three(node)
+        node.device.disk = Full(node.platter)
+        node.device.list_segments()
+        assert [place.segment for place in lost_places(node.disk, {2: 999})] == [1]
+        node.device.list_segments(without=1)
+        assert lost_places(node.disk, {2: 999}) == []
+
+    on_node(work)
+
+
+def test_without_a_list_the_index_tells_of_a_lost_segment() -> None:
+    """It is the last that does, and is about to be made again."""
+
+    async def work(node: Node) -> None:
+        await sealed_three(node)
+        node.device.commit_index()
+        del node.platter.files[segment_path(1)], node.platter.files[PATH]
+        with pytest.raises(Corrupt, match="some of the log"):
+            await node.restart()
+        await node.restart()
+        assert node.device.state.doubt
+
+    on_node(work)
+
+
+def test_a_segment_that_was_sealed_behind_a_torn_group_is_whole() -> None:
+    """Its last mark tells of records that were never acknowledged."""
+
+    async def work(node: Node) -> None:
+        assert (await node.accept(b"first", ballot(5), body_parts(1))).status == wire.OK
+        node.platter.files[segment_path(1)][node.device.log.position[1] :] = records.encode_mark(
+            node.device.state.log_key, *node.device.log.position, [200, 200]
+        )
+        await node.restart(power_loss=True)
+        await seal(node)
+        await Scrub(node.device).round()
+        assert not node.device.damage.broken_segments
+        await node.restart(power_loss=True)
         assert not node.device.state.doubt
 
     on_node(work)
 
 
-def test_a_full_disk_has_no_list_rather_than_an_old_one() -> None:
-    """Compaction is what makes room there, and must not wait for any."""
+@pytest.mark.parametrize(("bad", "doubt"), [(PATH, True), (hint_path(1), False)])
+def test_a_bad_sector_beside_the_log_keeps_no_device_from_opening(bad: str, doubt: bool) -> None:
+    """A hint is not needed; without the list nobody knows what is missing."""
 
-    class Full(SimDisk):
-        def write_file(self, path: str, data: bytes) -> None:
-            raise OSError(errno.ENOSPC, "no space left on device")
+    class Bad(SimDisk):
+        def read_file(self, path: str) -> bytes | None:
+            if path == bad:
+                raise OSError(errno.EIO, "a sector cannot be read")
+            return super().read_file(path)
 
     async def work(node: Node) -> None:
-        assert write_list(node.disk, {1: 9, 2: 9}, 2)
-        assert not write_list(Full(node.platter), {2: 9}, 2)
-        assert lost_places(node.disk, {2: 9}) == []
+        await sealed_three(node)
+        device = Device(node.device.env, Bad(node.platter), MemoryIndex(), IDENTITY)
+        assert device.register_count == node.device.register_count
+        assert bool(device.state.doubt) == doubt
 
     on_node(work)
