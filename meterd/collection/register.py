@@ -1,7 +1,7 @@
 """Resources and metrics of what the cloud measures: made when they are missing, changed when the thing has changed, ended when it is gone.
 
 They are told as things are now, never from what a host says of them, so it does not matter in which order measurements come. What is
-known is kept in memory: while nothing is new, no SQL is asked.
+known is kept in memory: while nothing is new, no SQL is asked. A resource is of one project for all its life: what changes hands begins anew.
 """
 
 from __future__ import annotations
@@ -75,6 +75,11 @@ class Held(NamedTuple):
     row: Row
     metrics: dict[str, Metric]
     seen_us: int
+
+    def yields_to(self, thing: Thing) -> bool:
+        """Whether a thing with its id may have it. Users choose the ids of images, also those that others' things have."""
+        is_chosen = thing.type == "image" and self.row["type"] != "image"
+        return not is_chosen or self.row["ended_us"] is not None
 
     def tells(self, thing: Thing) -> bool:
         """Whether nothing is to be changed."""
@@ -197,6 +202,11 @@ class Register:
         if held is not None and held.row["creator_user_id"] != SERVICE.user_id:
             # somebody has used the id of this thing for a resource of his own: nothing that he says of it stays
             lost, held = await resources.delete(db, [thing.id]), None
+        if held is not None and not held.yields_to(thing):
+            return lost
+        if held is not None and held.row["project_id"] != thing.project_id:
+            await resources.leave_behind(self._service, db, held.row)
+            held = None
         facts = {
             "user_id": thing.user_id,
             "project_id": thing.project_id,

@@ -13,6 +13,7 @@ from core.api.call import Answer, Call
 from core.api.route import Route
 from core.database import Connection
 from core.rows import Row
+from core.service_identity import SERVICE
 from meterd import tables
 from meterd.metrics import conditions, filter_text, metrics, resources, room
 from meterd.metrics.arguments import flag
@@ -89,18 +90,17 @@ class Resources:
         call.allow(None, resources.facts(found))
         return kind, found
 
-    async def _listed(
-        self, call: Call, tree: Any, *, own: sa.ColumnElement[bool] | None = None
-    ) -> Answer:
+    async def _listed(self, call: Call, tree: Any, *, history_of: str | None = None) -> Answer:
         """One page of what the caller may see of a type, or of one resource's history."""
-        history = own is not None or flag(call, "history")
+        history = history_of is not None or flag(call, "history")
         details, page = flag(call, "details"), page_of(call, *resources.SORTS)
         only = [value for name, value in call.query.fields if name == "attrs"]
         async with self._database.read() as db:
             kind = await type_named(db, call.variables["type"])
-            if own is None:
-                project = RESOURCES.c.project_id == call.identity.project_id
-                own = visible(call, call.rule, RESOURCES, project)
+            project = RESOURCES.c.project_id == call.identity.project_id
+            own = visible(call, call.rule, RESOURCES, project)
+            if history_of is not None:
+                own &= RESOURCES.c.id == history_of
             field_of = resources.fields_of(kind, creator_of(call.identity), self._now_ns())
             wanted = sa.and_(own, resources.of_type(kind))
             if tree is not None:
@@ -119,10 +119,10 @@ class Resources:
         return await self._listed(call, filter_of(call))
 
     async def history(self, call: Call) -> Answer:
-        """What one resource was."""
+        """What one resource was, while the caller could see it."""
         async with self._database.read() as db:
             _, row = await self._one(db, call)
-        return await self._listed(call, None, own=RESOURCES.c.id == row["id"])
+        return await self._listed(call, None, history_of=row["id"])
 
     async def create(self, call: Call) -> Answer:
         """Keep a resource."""
@@ -156,6 +156,9 @@ class Resources:
             kind, row = await self._one(db, call)
             conditions.check(call.request, tag_of(row), row["revision_start_us"])
             await room.check(db, call)
+            is_moved = given.get("project_id", row["project_id"]) != row["project_id"]
+            if is_moved and row["creator_user_id"] == SERVICE.user_id:
+                raise MetricFault(409, "The cloud measures this resource, and knows whose it is")
             if given.get("project_id") not in {None, row["project_id"]}:
                 allow_project(call, given["project_id"], kind)
             row = await resources.change(self._service, db, row, given)

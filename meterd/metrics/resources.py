@@ -297,6 +297,16 @@ async def change(service: Service, db: Connection, row: Row, given: Row) -> Row:
     return changed
 
 
+async def leave_behind(service: Service, db: Connection, row: Row) -> None:
+    """End a resource, and give it another id with its history and its metrics: its own is free for one that has no past."""
+    if row["ended_us"] is None:
+        ended_us = max(service.now_us(), row["started_us"])
+        await change(service, db, row, {"ended_us": ended_us, "attributes": {}})
+    past_id = service.new_id()
+    for table, column in ((tables.metric, "resource_id"), (RESOURCES, "id")):
+        await rows.update_where(db, table, {column: past_id}, table.c[column] == row["id"])
+
+
 async def delete(db: Connection, resource_ids: Sequence[str]) -> list[str]:
     """Remove resources with their history and the rows of their metrics; returns the metrics' ids."""
     held = await metrics.of_resources(db, resource_ids)

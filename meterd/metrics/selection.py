@@ -74,7 +74,9 @@ async def searched(
             tree = filter_text.tree_of(tree)
         wanted = [own, resources.of_type(kind), Search(field_of).condition(tree, ("search",))]
         if during is not None:
-            wanted.append(stints.condition(during))
+            # its metrics go with a resource: who had it once does not see them any more
+            still = sa.select(RESOURCES.c.id).where(own, resources.CURRENT).correlate(None)
+            wanted += [stints.condition(during), RESOURCES.c.id.in_(still)]
         page = Page(RESOURCES_MAX + 1, None, [*groups] or list(resources.SORTS))
         history = during is not None
         found = await resources.listed(db, field_of, sa.and_(*wanted), page, history=history)
