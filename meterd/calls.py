@@ -13,17 +13,17 @@ import msgspec
 from core.env import Env
 from core.errors import RingstackError, Unavailable
 from core.failure import failure_of
+from core.fair_lock import ASKER, FairLock
 from core.frame import Frame
 from core.limits import FRAME_BYTES_MAX
 from core.link import FrameServer, ServerConnection
 from meterd import wire
-from meterd.contract import Incoming, Measures, SignedBatch
+from meterd.contract import CALCULATED_AT_ONCE, Incoming, Measures, SignedBatch
 
 log = logging.getLogger("ringstack.meter")
 
 CALL_S = 60.0
 REST_S = 30.0  # for which the rest of a long answer is kept
-CALCULATED_AT_ONCE = 4  # each may have READ_POINTS_MAX points in memory
 Verb = Callable[[Any], Awaitable[Any]]
 
 
@@ -36,7 +36,8 @@ class Calls:
         self._tasks: set[asyncio.Task[None]] = set()
         self._numbers = itertools.count(1)
         self._rests: dict[int, memoryview] = {}
-        self._places = asyncio.Semaphore(CALCULATED_AT_ONCE)
+        self._places = FairLock(CALCULATED_AT_ONCE)
+        self._deadlines: dict[tuple[ServerConnection, int], asyncio.Timeout] = {}  # by ticket
         self._verbs: Mapping[int, tuple[Any, Verb]] = {
             wire.WRITE: (dict[str, Incoming], lambda batch: opened().write(batch)),
             wire.FORGET: (list[str], lambda metric_ids: opened().forget(metric_ids)),
@@ -52,8 +53,15 @@ class Calls:
         task.add_done_callback(self._tasks.discard)
 
     async def _calculate(self, call: wire.Request) -> Any:
+        ASKER.set(call.asker)
         async with self._places:
             return await self._opened().calculate(call.name, call.request)
+
+    def _give_up(self, connection: ServerConnection, ticket: int) -> None:
+        """The time of a calculation is over now, if it has not ended."""
+        deadline = self._deadlines.get((connection, ticket))
+        if deadline is not None and not deadline.expired():
+            deadline.reschedule(0)
 
     async def _answer(self, connection: ServerConnection, call: Frame) -> None:
         try:
@@ -61,14 +69,19 @@ class Calls:
                 number = msgspec.msgpack.decode(call.body, type=int)
                 self._reply(connection, call, self._rests.pop(number, None))
                 return
+            if call.operation == wire.GIVE_UP:
+                self._give_up(connection, msgspec.msgpack.decode(call.body, type=int))
+                connection.reply(call, wire.OK)
+                return
             kind, verb = self._verbs[call.operation]
             argument = msgspec.msgpack.decode(call.body, type=kind)
         except (KeyError, msgspec.MsgspecError) as error:
             log.warning("a malformed call was refused: %s", error)
             connection.reply(call, wire.BAD)
             return
+        ticket = (connection, argument.ticket if isinstance(argument, wire.Request) else 0)
         try:
-            async with asyncio.timeout(CALL_S):
+            async with asyncio.timeout(CALL_S) as self._deadlines[ticket]:
                 answer = msgspec.msgpack.encode(await verb(argument))
         except RingstackError as error:
             self._refuse(connection, call, error)
@@ -79,6 +92,8 @@ class Calls:
             self._refuse(connection, call, Unavailable("Failed", "the meter daemon has failed"))
         else:
             self._reply(connection, call, memoryview(answer))
+        finally:
+            self._deadlines.pop(ticket, None)
 
     @staticmethod
     def _refuse(connection: ServerConnection, call: Frame, error: RingstackError) -> None:

@@ -12,6 +12,8 @@ from typing import Any, Protocol
 
 import msgspec
 
+CALCULATED_AT_ONCE = 4  # by one daemon; each may have READ_POINTS_MAX points in memory
+
 
 class Incoming(msgspec.Struct, array_like=True, frozen=True):
     """Points of one metric in any order.
@@ -57,5 +59,8 @@ class Measures(Protocol):
         ...
 
     async def calculate(self, name: str, request: Any) -> Any:
-        """What one of `meterd.calculations` makes of a request of plain data. Raises what it raises (Refused, NotFound), and Unavailable."""
+        """What one of `meterd.calculations` makes of a request of plain data. Raises what it raises (Refused, NotFound), and Unavailable.
+
+        When its caller is cancelled, the calculation stops.
+        """
         ...

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from collections.abc import Sequence
 from typing import Any
 from weakref import WeakValueDictionary
@@ -15,11 +16,11 @@ from core.failure import Failure, error_of
 from core.fair_lock import ASKER
 from core.link import Link
 from meterd import wire
-from meterd.contract import Batch, SignedBatch
+from meterd.contract import CALCULATED_AT_ONCE, Batch, SignedBatch
 
 CALL_S = 70.0  # the daemon gives up before
 CONNECT_S = 5.0
-OWN_MAX = 2  # calculations of one project at a time: half of the daemon's places
+OWN_MAX = CALCULATED_AT_ONCE // 2  # calculations of one project at a time
 
 
 class DaemonMeasures:
@@ -28,6 +29,8 @@ class DaemonMeasures:
     def __init__(self, env: Env, address: str, key: bytes) -> None:
         self._link = Link(env, address, key)
         self._places: WeakValueDictionary[str, asyncio.Semaphore] = WeakValueDictionary()
+        self._tickets = itertools.count(1)
+        self._answers: set[asyncio.Task[Any]] = set()
 
     def close(self) -> None:
         """Let go of the connection."""
@@ -52,17 +55,37 @@ class DaemonMeasures:
         return found
 
     async def calculate(self, name: str, request: Any) -> Any:
-        """See the contract. Who asks much at a time waits for himself."""
-        own = self._places.setdefault(ASKER.get(), asyncio.Semaphore(OWN_MAX))
-        async with own:
-            return await self._ask(wire.CALCULATE, wire.encode(wire.Request(name, request)))
+        """See the contract. Who asks much at a time waits for himself, also until what he has given up has stopped."""
+        asker, ticket = ASKER.get(), next(self._tickets)
+        body = wire.encode(wire.Request(name, request, asker, ticket))
+        own = self._places.setdefault(asker, asyncio.Semaphore(OWN_MAX))
+        await self._connect()
+        await own.acquire()
+        answer = asyncio.create_task(self._ask(wire.CALCULATE, body))
+        self._answers.add(answer)
+
+        def ended(_: object) -> None:
+            own.release()
+            self._answers.discard(answer)
+            if not answer.cancelled():
+                answer.exception()  # nobody may be there to hear it
+
+        answer.add_done_callback(ended)
+        try:
+            return await asyncio.shield(answer)
+        except asyncio.CancelledError:
+            self._link.tell(wire.GIVE_UP, 0, b"", wire.encode(ticket))
+            raise
+
+    async def _connect(self) -> None:
+        if not self._link.up and not await self._link.wait_up(CONNECT_S):
+            raise Unavailable("NoAnswer", "the meter daemon cannot be reached")
 
     async def _ask(self, operation: int, body: bytes) -> Any:
         """The answer to a call. Raises what the daemon raised, and Unavailable when it cannot be asked."""
         try:
             async with asyncio.timeout(CALL_S):
-                if not self._link.up and not await self._link.wait_up(CONNECT_S):
-                    raise Unavailable("NoAnswer", "the meter daemon cannot be reached")
+                await self._connect()
                 rest, piece = await self._piece(operation, body)
                 pieces = [piece]
                 while rest:

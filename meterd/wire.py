@@ -22,6 +22,9 @@ METRIC_IDS = 114
 CALCULATE = 115
 REST = 116
 KEEP_SIGNED = 117
+GIVE_UP = (
+    118  # a calculation, by its ticket: it is answered, with a failure, when it has come to a stop
+)
 
 # statuses of replies
 OK = 0
@@ -39,10 +42,12 @@ class Page(msgspec.Struct, array_like=True, frozen=True):
 
 
 class Request(msgspec.Struct, array_like=True, frozen=True):
-    """What is to be calculated, and of what."""
+    """What is to be calculated, of what, and for whom. `ticket` is its own among those of a connection."""
 
     name: str
     request: Any
+    asker: str
+    ticket: int
 
 
 def encode(what: Any) -> bytes:

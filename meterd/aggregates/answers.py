@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import msgspec
@@ -15,7 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from core.errors import Refused
-from meterd.aggregates.aside import aside
+from meterd.aggregates.aside import GoOn, aside, in_thread
 from meterd.aggregates.buckets import Step, aggregated, start
 from meterd.aggregates.grid import DROPPING, Fill, grid_of, overlapping
 from meterd.aggregates.operations import SECOND_NS, Grid, Unaggregable, evaluate
@@ -135,17 +136,17 @@ async def _grids(points: Points, job: Job) -> list[Grid]:
     for step in sorted(job.metrics[0].spans, reverse=True):
         wanted = [Wanted(one.id, one.method, one.spans[step]) for one in job.metrics]
         several = await in_steps(points, wanted, step, Window(job.start, job.stop))
-        size = sum(len(one.timestamps) for one in several)
-        found.append(await aside(size, _worked_out, several, step, fill, job))
+        found.append(await in_thread(partial(_worked_out, several, step, fill, job)))
     return found
 
 
-def _worked_out(several: Sequence[Series], step: int, fill: Fill, job: Job) -> Grid:
+def _worked_out(several: Sequence[Series], step: int, fill: Fill, job: Job, go_on: GoOn) -> Grid:
+    """Operations may make much work of few numbers."""
     grid = grid_of(several, step, fill)
     if fill is None:
         ends = {"open_start": job.start is None, "open_end": job.stop is None}
         grid = overlapping(grid, job.overlap, **ends)
-    return evaluate(job.operations, grid, [one.key for one in job.metrics])
+    return evaluate(job.operations, grid, [one.key for one in job.metrics], go_on)
 
 
 def _column(grid: Grid, column: int, fill: Fill) -> tuple[Step, NDArray[np.int64], Any]:
@@ -200,6 +201,7 @@ def shares(times: NDArray[np.int64], step: int, window: Window) -> NDArray[np.fl
 async def history(points: Points, request: Any) -> list[dict[str, Any]]:
     """For each group of jobs one sum: each job counts with the share of each step that lies in its own window."""
     answers: list[dict[str, Any]] = []
+    count = 0
     for jobs in msgspec.convert(request, list[list[Job]], strict=False):
         sums: dict[int, dict[int, float]] = {}
         for job in jobs:
@@ -210,9 +212,13 @@ async def history(points: Points, request: Any) -> list[dict[str, Any]]:
                     {"refused": error.message, "keys": [list(one.key) for one in job.metrics]}
                 )
                 break
-            _add(sums, grids, job)
+            await aside(sum(len(one.times) for one in grids), _add, sums, grids, job)
+            check_length(sum(map(len, sums.values())))
         else:
-            answers.append({"aggregated": await written(_summed(sums))})
+            summed = await aside(sum(map(len, sums.values())), _summed, sums)
+            count += sum(len(times) for _, times, _ in summed)
+            check_length(count)
+            answers.append({"aggregated": await written(summed)})
     return answers
 
 

@@ -82,12 +82,12 @@ UNARY: Mapping[str, Callable[[Any], Any]] = {
 }
 
 
-def evaluate(tree: Any, grid: Grid, keys: Keys) -> Grid:
-    """What a tree makes of a grid. Raises Unaggregable; the tree's form has been checked before."""
+def evaluate(tree: Any, grid: Grid, keys: Keys, go_on: Callable[[], None] = lambda: None) -> Grid:
+    """What a tree makes of a grid; `go_on` is called before each operation. Raises Unaggregable; the tree's form has been checked before."""
     with np.errstate(all="ignore"), warnings.catch_warnings():
         warnings.simplefilter("ignore", RuntimeWarning)  # a mean of nothing is nothing
         try:
-            found = _node(tree, grid, keys)
+            found = _node(tree, grid, keys, go_on)
         except TypeError:  # of yes and no, which comparisons give, there is no difference
             raise Unaggregable("Comparisons cannot be computed with like numbers") from None
     return _grid(found)
@@ -99,7 +99,7 @@ def _grid(node: Node) -> Grid:
     return node
 
 
-def _node(tree: Any, grid: Grid, keys: Keys) -> Node:
+def _node(tree: Any, grid: Grid, keys: Keys, go_on: Callable[[], None]) -> Node:
     if isinstance(tree, (int, float)):
         return float(tree)
     name, *rest = tree
@@ -109,11 +109,13 @@ def _node(tree: Any, grid: Grid, keys: Keys) -> Node:
         return grid._replace(values=grid.values[:, chosen])
     if name in {"aggregate", "rolling", "resample"}:
         method, *arguments, inner = rest
-        inside = _grid(_node(inner, grid, keys))
+        inside = _grid(_node(inner, grid, keys, go_on))
+        go_on()
         if name == "aggregate":
             return _across(method, inside)
         return (_rolled if name == "rolling" else _resampled)(method, arguments[0], inside)
-    nodes = [_node(one, grid, keys) for one in rest]
+    nodes = [_node(one, grid, keys, go_on) for one in rest]
+    go_on()
     if name == "clip":
         return _clipped(nodes)
     if name in BINARY:

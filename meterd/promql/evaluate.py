@@ -58,7 +58,12 @@ class Evaluation:
             return await self._value(node, times)
 
     async def _value(self, node: Any, times: Times) -> Value:
+        """Each operation is followed by a turn, also those of which one's result is the next one's argument."""
+        found = await self._worked_out(node, times)
         await asyncio.sleep(0)
+        return found
+
+    async def _worked_out(self, node: Any, times: Times) -> Value:
         if isinstance(node, parser.ParenExpr):
             return await self._value(node.expr, times)
         if isinstance(node, parser.NumberLiteral):
@@ -202,8 +207,11 @@ class Evaluation:
                 numbers.append(await self.number(one, times))
         result = []
         for labels, window in ranges:
-            await asyncio.sleep(0)
-            values, present = windows.FUNCTIONS[name](window, *numbers)
+            parts = []
+            for part in windows.in_slices(name, window, *numbers):
+                parts.append(part)
+                await asyncio.sleep(0)
+            values, present = (np.concatenate(some) for some in zip(*parts, strict=True))
             if present.any():
                 kept = labels if name == "last_over_time" else unnamed(labels)
                 result.append(Row(kept, values, present))

@@ -1,11 +1,12 @@
-"""Functions over ranges (`rate(x[5m])`): one call answers for every step of a query. Pure.
+"""Functions over ranges (`rate(x[5m])`): one call answers for many steps of a query. Pure.
 
 Formulas are those of Prometheus 2.42: a range holds both of its ends, and a rate is extrapolated to them.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from itertools import pairwise
 from typing import NamedTuple
 
 import numpy as np
@@ -15,7 +16,8 @@ from meterd.promql.vector import Flags, Floats, Times
 
 SAMPLES_MAX = 50_000_000  # that one function looks at, as in Prometheus
 SMOOTHED_MAX = 2_000_000  # that are looked at one after the other
-LOOP_STEPS_MAX = 20_000  # of functions that look at each window by itself
+SLICE_SAMPLES = 200_000  # of all windows of one slice, but for its first
+WINDOW_SAMPLES = 500  # as so many a window counts beside its own: what it takes to begin with one
 STALE_BITS = 0x7FF0000000000002  # the value with which a scraper says that a series has ended
 
 
@@ -102,7 +104,7 @@ def _at(values: Floats, index: Times, present: Flags) -> Floats:
 def _variance(windows: Windows) -> Result:
     mean, present = _average(windows)
     result = np.zeros(len(present))
-    for step in _alone(present):
+    for step in np.flatnonzero(present):
         part = windows.samples.values[windows.start[step] : windows.end[step]]
         result[step] = np.mean((part - mean[step]) ** 2)
     return result, present
@@ -111,14 +113,6 @@ def _variance(windows: Windows) -> Result:
 def _deviation(windows: Windows) -> Result:
     variance, present = _variance(windows)
     return np.sqrt(variance), present
-
-
-def _alone(present: Flags) -> Times:
-    """Steps whose windows are looked at one by one. Raises QueryRefused."""
-    steps = np.flatnonzero(present)
-    if len(steps) > LOOP_STEPS_MAX:
-        raise QueryRefused(f"this function takes at most {LOOP_STEPS_MAX} steps: use a larger one")
-    return steps
 
 
 def quantile_of(ordered: Floats, share: float) -> float:
@@ -142,7 +136,7 @@ def in_order(values: Floats) -> Floats:
 def _quantile(windows: Windows, share: Floats) -> Result:
     present = windows.end > windows.start
     result = np.zeros(len(present))
-    for step in _alone(present):
+    for step in np.flatnonzero(present):
         part = windows.samples.values[windows.start[step] : windows.end[step]]
         result[step] = quantile_of(in_order(part), float(share[step]))
     return result, present
@@ -236,7 +230,7 @@ def _line(windows: Windows, *, ahead_s: Floats | None) -> Result:
     """The slope of the line through each window, or where it is `ahead_s` after the step."""
     present = windows.end - windows.start >= 2
     result = np.zeros(len(present))
-    for step in _alone(present):
+    for step in np.flatnonzero(present):
         part = slice(windows.start[step], windows.end[step])
         times, values = windows.samples.times[part], windows.samples.values[part]
         origin = times[0] if ahead_s is None else windows.asked[step]
@@ -268,10 +262,8 @@ def _smoothed(windows: Windows, level_factor: Floats, trend_factor: Floats) -> R
         if not ((factor > 0) & (factor < 1)).all():
             raise QueryRefused(f"invalid {name} factor. Expected: 0 < factor < 1")
     present = windows.end - windows.start >= 2
-    if int((windows.end - windows.start).sum()) > SMOOTHED_MAX:
-        raise QueryRefused(f"this function looks at most at {SMOOTHED_MAX} samples: ask for less")
     result = np.zeros(len(present))
-    for step in _alone(present):
+    for step in np.flatnonzero(present):
         values = windows.samples.values[windows.start[step] : windows.end[step]].tolist()
         smooth, bend = float(level_factor[step]), float(trend_factor[step])
         before, level, trend = 0.0, values[0], values[1] - values[0]
@@ -305,3 +297,31 @@ FUNCTIONS: Mapping[str, Callable[..., Result]] = {
     "stdvar_over_time": _variance,
     "sum_over_time": _sum,
 }
+# these go through each window by itself in Python; the others are one call of numpy, which SAMPLES_MAX keeps short
+ONE_BY_ONE = frozenset(
+    {"deriv", "holt_winters", "predict_linear"}
+    | {"quantile_over_time", "stddev_over_time", "stdvar_over_time"}
+)
+
+
+def in_slices(name: str, windows: Windows, *numbers: Floats) -> Iterator[Result]:
+    """What a function makes of windows, for some steps after the others: no slice takes long. Raises QueryRefused."""
+    if name not in ONE_BY_ONE:
+        yield FUNCTIONS[name](windows, *numbers)
+        return
+    counts = windows.end - windows.start
+    if name == "holt_winters" and int(counts.sum()) > SMOOTHED_MAX:
+        raise QueryRefused(f"this function looks at most at {SMOOTHED_MAX} samples: ask for less")
+    slices = np.cumsum(np.where(counts, counts + WINDOW_SAMPLES, 0)) // SLICE_SAMPLES
+    edges = [0, *(np.flatnonzero(np.diff(slices)) + 1).tolist(), len(counts)]
+    for first, end in pairwise(edges):
+        steps = slice(first, end)
+        yield FUNCTIONS[name](_part(windows, steps), *(one[steps] for one in numbers))
+
+
+def _part(windows: Windows, steps: slice) -> Windows:
+    """Some steps, with no more samples than theirs."""
+    samples, start, end, *times = windows
+    low, high = int(start[steps].min()), int(end[steps].max())
+    held = Samples(samples.times[low:high], samples.values[low:high])
+    return Windows(held, start[steps] - low, end[steps] - low, *(one[steps] for one in times))

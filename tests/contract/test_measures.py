@@ -11,13 +11,15 @@ import msgspec
 import pytest
 
 from core.errors import Conflict, NotFound, Refused, Unavailable
+from core.fair_lock import ASKER
 from core.limits import FRAME_BYTES_MAX
 from core.link import Link
 from meterd import wire
+from meterd.aggregates.aside import GoOn, in_thread
 from meterd.calculations import CALCULATIONS
 from meterd.calls import Calls
-from meterd.contract import Incoming, Measures
-from meterd.daemon_measures import DaemonMeasures
+from meterd.contract import CALCULATED_AT_ONCE, Incoming, Measures
+from meterd.daemon_measures import OWN_MAX, DaemonMeasures
 from meterd.local_measures import LocalMeasures, OwnMeasures
 from meterd.points import MemoryPoints, Points
 from meterd.store.batches import RingBatches
@@ -139,10 +141,45 @@ def test_malformed_calls_are_refused(tmp_path: Path) -> None:
         await calls.frames.listen(address)
         link = Link(env, address, KEY)
         assert await link.wait_up(5)
-        for operation in (wire.WRITE, wire.FORGET, wire.METRIC_IDS, wire.REST, 200):
+        for operation in (wire.WRITE, wire.FORGET, wire.METRIC_IDS, wire.REST, wire.GIVE_UP, 200):
             for body in (b"", b"\xc1", msgspec.msgpack.encode({"a": 1})):
                 assert (await link.ask(operation, 0, b"", body)).status == wire.BAD
         link.close()
         calls.frames.close()
 
     asyncio.run(work())
+
+
+def test_what_is_given_up_stops_and_holds_up_nobody(
+    on_measures: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """More of them than there are places, each in a thread that would work for ever."""
+
+    async def work(measures: Measures) -> None:
+        loop, begun, ended = asyncio.get_running_loop(), asyncio.Semaphore(0), asyncio.Semaphore(0)
+
+        def for_ever(go_on: GoOn) -> None:
+            loop.call_soon_threadsafe(begun.release)
+            try:
+                while True:
+                    go_on()
+            finally:
+                loop.call_soon_threadsafe(ended.release)
+
+        async def ask(who: str, name: str) -> Any:
+            ASKER.set(who)
+            return await measures.calculate(name, 1)
+
+        monkeypatch.setitem(CALCULATIONS, "endless", lambda *_: in_thread(for_ever))
+        monkeypatch.setitem(CALCULATIONS, "short", lambda *_: in_thread(lambda _: "done"))
+        async with asyncio.timeout(30):
+            for _ in range(CALCULATED_AT_ONCE):
+                asking = [asyncio.create_task(ask("greedy", "endless")) for _ in range(OWN_MAX)]
+                for _ in asking:
+                    await begun.acquire()
+                assert await asyncio.create_task(ask("modest", "short")) == "done"
+                for one in asking:
+                    one.cancel()
+                    await ended.acquire()
+
+    on_measures(work)

@@ -119,3 +119,11 @@ def test_holes_are_filled_as_asked(fill: Any, second: Any) -> None:
     grid = grid_of([series((0, 1), (1, 1), (2, 1)), series((1, 5))], 1, fill)
     found = [None if math.isnan(one) else one for one in grid.values[:, 1].tolist()]
     assert found == second
+
+
+def test_operations_can_be_stopped_before_each_of_them() -> None:
+    grid = Grid(1, np.arange(9), np.ones((9, 1)))
+    tree = ["abs", ["rolling", "median", 2, ["rolling", "median", 2, ["metric", *KEYS[0]]]]]
+    turns: list[None] = []
+    evaluate(tree, grid, KEYS[:1], lambda: turns.append(None))
+    assert len(turns) == 3
