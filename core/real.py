@@ -50,6 +50,11 @@ TOKEN_BYTES = 8
 NOWAIT = getattr(os, "RWF_NOWAIT", 0)
 
 
+def worked_s() -> float:
+    """For how long this thread has had a processor; unlike the loop's clock, it goes on within one turn."""
+    return time.thread_time()
+
+
 class Faults:
     """Faults that a fault test wants in a real process: a wrong clock, a slow, full or broken disk.
 

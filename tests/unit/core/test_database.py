@@ -265,3 +265,44 @@ def test_an_account_that_fails_keeps_no_writer_from_his_work(tmp_path: Path) -> 
         await database.close()
 
     asyncio.run(work())
+
+
+# of so many numbers, those for which a condition holds
+COUNTING = (
+    "SELECT x FROM (WITH RECURSIVE c(x) AS (SELECT 1 UNION ALL SELECT x + 1 FROM c LIMIT {})"
+    " SELECT x FROM c) WHERE {}"
+)
+
+
+@pytest.mark.parametrize(
+    ("wanted", "found"), [("x = 1e6", 1), ("x < 4 OR x = 1e6", 4), ("x % 500 = 0", 2000)]
+)
+def test_a_long_question_holds_up_nobody_and_takes_back_nothing(
+    tmp_path: Path, wanted: str, found: int
+) -> None:
+    """Whether it is long until its first row or between two of them."""
+
+    async def work() -> None:
+        database = await with_table(tmp_path)
+        async with database.write() as db:
+            await rows.insert(db, PAIRS, {"id": "before"})
+            turns: list[None] = []
+            asyncio.get_running_loop().call_soon(turns.append, None)
+            assert len((await db.exec_driver_sql(COUNTING.format(10**6, wanted))).all()) == found
+            assert turns
+        assert await count(database) == 1
+        await database.close()
+
+    asyncio.run(work())
+
+
+def test_a_question_ends_when_who_asked_it_is_cancelled(tmp_path: Path) -> None:
+    async def work() -> None:
+        database = await with_table(tmp_path)
+        with pytest.raises(TimeoutError):
+            async with database.read() as db, asyncio.timeout(0):
+                await db.exec_driver_sql(COUNTING.format(-1, "x = 0"))
+        assert await count(database) == 0
+        await database.close()
+
+    asyncio.run(work())
