@@ -17,6 +17,7 @@ from core.env import Env
 from core.policy import Policy
 from core.service_identity import on_behalf
 from meterd.contract import Measures
+from meterd.searches import Searches
 
 RolesOf = Callable[[Connection, str, str], Awaitable[frozenset[str]]]  # in a project, of a user
 
@@ -57,6 +58,7 @@ class Service:
     choices: Path | None = None  # where operators say what is measured; None: nowhere
     account_of: AccountOf | None = None  # None: there is no object store to be asked
     woken: asyncio.Event = field(default_factory=asyncio.Event)
+    searches: Searches = field(default_factory=Searches)
 
     def context(self, project_id: str, user_id: str) -> RequestContext:
         """For what an alarm does without its owner being there, with a member's rights."""

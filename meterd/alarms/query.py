@@ -31,6 +31,7 @@ COMPARISONS: Mapping[str, Callable[[Any, Any], Any]] = {
     "=>": operator.ge,
 }
 LEAVES_MAX = 100
+DEPTH_MAX = 20  # SQLite reads not many more parentheses within each other
 VALUES_MAX = 500
 OTHER_NAMES = {"user": "user_id", "project": "project_id"}
 
@@ -111,6 +112,8 @@ def asked(query: Query) -> list[Asked]:
     count = len(given["field"])
     if len(given["value"]) != count or not {len(given["op"]), len(given["type"])} <= {0, count}:
         raise bad_request("Each q.field needs a q.value, and q.op and q.type for all or for none")
+    if count > LEAVES_MAX:
+        raise bad_request(f"There are at most {LEAVES_MAX} q.field")
     ops = given["op"] or ["eq"] * count
     return [Asked(*one) for one in zip(given["field"], ops, given["value"], strict=True)]
 
@@ -139,7 +142,9 @@ def filtered(tree: Any, fields: Mapping[str, Field], own: str, project_id: str |
             raise _wrong(f'"in" takes a list of 1 to {VALUES_MAX} values')
         return field.column.in_([field.read(name, value) for value in values])
 
-    def part(given: Any) -> Condition:
+    def part(given: Any, depth: int) -> Condition:
+        if depth > DEPTH_MAX:
+            raise _wrong(f"there are at most {DEPTH_MAX} levels")
         if not isinstance(given, dict) or len(given) != 1:
             raise _wrong("each part is an object with one operator")
         word, rest = next(iter(given.items()))
@@ -147,10 +152,10 @@ def filtered(tree: Any, fields: Mapping[str, Field], own: str, project_id: str |
         if word in {"and", "or"}:
             if not isinstance(rest, list) or len(rest) < 2:
                 raise _wrong(f'"{word}" takes a list of two or more')
-            several = [part(one) for one in rest]
+            several = [part(one, depth + 1) for one in rest]
             return sa.and_(*several) if word == "and" else sa.or_(*several)
         if word == "not":
-            return sa.not_(part(rest))
+            return sa.not_(part(rest, depth + 1))
         if word == "in":
             return leaf(one_of, rest)
         if word == "=~":
@@ -159,7 +164,7 @@ def filtered(tree: Any, fields: Mapping[str, Field], own: str, project_id: str |
             raise _wrong(f"{word[:80]} is no operator")
         return leaf(partial(_compared, word), rest)
 
-    return part(tree)
+    return part(tree, 0)
 
 
 def _compared(word: str, field: Field, given: tuple[str, Any]) -> Any:

@@ -8,7 +8,6 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Answer, Call
 from core.api.route import Route
 from core.database import Connection
@@ -95,7 +94,7 @@ class Resources:
         history = history_of is not None or flag(call, "history")
         details, page = flag(call, "details"), page_of(call, *resources.SORTS)
         only = [value for name, value in call.query.fields if name == "attrs"]
-        async with self._database.read() as db:
+        async with self._service.searches.read(self._database) as db:
             kind = await type_named(db, call.variables["type"])
             project = RESOURCES.c.project_id == call.identity.project_id
             own = visible(call, call.rule, RESOURCES, project)
@@ -180,19 +179,22 @@ class Resources:
             raise MetricFault(
                 400, "caution: the query can not be empty, or it will delete entire database"
             )
-        count, removed = 0, list[str]()
+        count = 0
         async with self._database.read() as db:
             kind = await type_named(db, call.variables["type"])
         project = RESOURCES.c.project_id == call.identity.project_id
         own = visible(call, call.rule, RESOURCES, project)
         field_of = resources.fields_of(kind, creator_of(call.identity), self._now_ns())
         wanted = (own, resources.CURRENT, resources.of_type(kind), Search(field_of).condition(tree))
-        statement = sa.select(RESOURCES.c.id).where(*wanted).order_by(RESOURCES.c.id)
-        while True:
+        fitting = sa.select(RESOURCES.c.id).where(*wanted)
+        # among all rows while nobody waits for it; those that are removed are looked at once more
+        async with self._service.searches.read(self._database) as db:
+            names = list((await db.execute(fitting)).scalars())
+        for at in range(0, len(names), DELETED_AT_ONCE):
+            some = fitting.where(RESOURCES.c.id.in_(names[at : at + DELETED_AT_ONCE]))
             async with self._database.write() as db:
-                found = await rows.rows(db, statement.limit(DELETED_AT_ONCE))
-                removed = await resources.delete(db, [row["id"] for row in found])
+                found = list((await db.execute(some)).scalars())
+                removed = await resources.delete(db, found)
             await metrics.forget(self._service, removed)
             count += len(found)
-            if len(found) < DELETED_AT_ONCE:
-                return {"deleted": count}
+        return {"deleted": count}

@@ -16,6 +16,7 @@ from meterd.metrics.fault import InputFault, MetricFault, wrong_value
 DEPTH_MAX = 20
 PARTS_MAX = 5000  # conditions and values together
 CONDITIONS_MAX = 900  # SQLite takes a thousand, each of which it puts within the next
+LIKES_MAX = 20  # each may cost as much as hundreds of other conditions
 Condition = sa.ColumnElement[bool]
 
 
@@ -71,7 +72,7 @@ class Search:
 
     def __init__(self, field_of: FieldOf) -> None:
         self._field_of = field_of
-        self._parts = self._conditions = 0
+        self._parts = self._conditions = self._likes = 0
 
     def condition(self, tree: Any, path: Path = ()) -> Condition:
         """The condition of a tree; an empty one is always true. Raises 400."""
@@ -95,6 +96,9 @@ class Search:
             return self._joined(operator, inner, at)
         if operator == "not":
             return sa.not_(self.condition(inner, at))
+        self._likes += operator == "like"
+        if self._likes > LIKES_MAX:
+            raise InputFault(f"more than {LIKES_MAX} conditions with `like`", path[:4])
         if operator in COMPARISONS or operator in {"in", "like"}:
             return self._compared(operator, inner, at)
         raise InputFault("extra keys not allowed", at)

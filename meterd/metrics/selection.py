@@ -64,7 +64,7 @@ async def searched(
     during: Asked | None = None,
 ) -> tuple[Row, list[Row]]:
     """A type and the resources of it that fit a query, in the order of their groups; with `during`, all that they were then. Raises 400."""
-    async with service.database.read() as db:
+    async with service.searches.read(service.database) as db:
         kind = await type_named(db, type_name, 400)
         project = RESOURCES.c.project_id == call.identity.project_id
         own = visible(call, "search resource", RESOURCES, project)
