@@ -12,11 +12,13 @@ from typing import Any
 from meterd.aggregates import answers
 from meterd.points import Points
 from meterd.promql import answer as promql
+from meterd.promql import presence
 
 Calculation = Callable[[Points, Any], Awaitable[Any]]
 
 CALCULATIONS: dict[str, Calculation] = {
     "prometheus.query": promql.evaluate,
+    "prometheus.present": presence.present,
     "prometheus.selectors": promql.selectors,
     "metric.measures": answers.measures,
     "metric.aggregates": answers.aggregates,

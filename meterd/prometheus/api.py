@@ -15,7 +15,7 @@ from core.api.call import Answer, Call
 from core.api.fault import Fault, forbidden
 from core.api.route import PUBLIC, Route
 from core.errors import Refused
-from core.turns import in_turns
+from core.turns import give_way, in_turns
 from meterd.contract import Incoming
 from meterd.prometheus import arguments, remote_write, series
 from meterd.prometheus.fault import QueryFault
@@ -31,7 +31,7 @@ AHEAD_MS = 600_000  # of the cloud's clock; a point of next year would end all t
 KNOWN_MAX = 100_000  # series whose metrics are remembered
 QUERY_S = 60.0
 MATCHES_MAX = 100
-SERIES_AT_ONCE = 200  # between two turns of others
+SERIES_AT_ONCE = 1000  # between two turns of others
 MS_NS = 1_000_000
 
 Given = dict[str, str]
@@ -151,8 +151,8 @@ class Prometheus:
             return await measures.calculate("prometheus.query", request | {"series": found})
 
     async def _selected(self, call: Call, given: Sequence[tuple[str, str]]) -> list[Found]:
-        """Series that any `match[]` names; all of them without one."""
-        sight = self._sight(call)
+        """Series that any `match[]` names, all of them without one; with `start` or `end`, those that have a sample then."""
+        sight, times = self._sight(call), arguments.times(dict(given))
         wanted = [value for name, value in given if name == "match[]"]
         if len(wanted) > MATCHES_MAX:
             raise QueryRefused(f"there are more than {MATCHES_MAX} match[] parameters", BAD_DATA)
@@ -170,7 +170,11 @@ class Prometheus:
             for matchers in several:
                 some = await series.matching(self._database, sight, matchers)
                 found |= {one.metric_id: one for one in some}
-        return list(found.values())
+            if not times:
+                return list(found.values())
+            request = {"metric_ids": list(found), **times}
+            there = await self._service.measures.calculate("prometheus.present", request)
+        return [found[metric_id] for metric_id in there]
 
     async def list_series(self, call: Call) -> list[Mapping[str, str]]:
         """Labels of series."""
@@ -226,18 +230,21 @@ class Prometheus:
         if not project:
             raise QueryRefused("series belong to a project, and this log-in has none", BAD_DATA)
         until_ms = self._service.now_us() // 1000 + AHEAD_MS
-        fit, wrong = list[Sent](), list[str]()
-        async for one in in_turns(remote_write.decoded(call.raw), SERIES_AT_ONCE):
+        fit, wrong = list[tuple[str, Sent]](), list[str]()
+        for one in remote_write.decoded(call.raw):
+            if one is None:
+                await give_way()
+                continue
             kept, why = _fit(one, until_ms)
             if kept.values:
-                fit.append(kept)
+                fit.append((series.digest_of(kept.labels), kept))
             if why:
                 wrong.append(why)
-        several = {series.digest_of(one.labels): one.labels for one in fit}
+        several = {digest: one.labels for digest, one in fit}
         metric_ids = await self._metrics(project, several)
         batch: dict[str, Incoming] = {}
-        for one in fit:
-            metric_id = metric_ids.get(series.digest_of(one.labels))
+        async for digest, one in in_turns(fit, SERIES_AT_ONCE):
+            metric_id = metric_ids.get(digest)
             if metric_id is None:
                 wrong.append(f"a project has at most {series.SERIES_MAX} series")
                 continue
@@ -309,6 +316,8 @@ def _fit(one: Sent, until_ms: int) -> tuple[Sent, str]:
 
 
 def _matchers(selector: Sequence[Sequence[str]]) -> list[Matcher]:
+    if len(selector) > MATCHES_MAX:
+        raise QueryRefused(f"a selector has at most {MATCHES_MAX} matchers", BAD_DATA)
     return [(label, operator, value) for label, operator, value in selector]
 
 

@@ -83,6 +83,13 @@ def span(given: Mapping[str, str]) -> Span:
     return Span(start, end, duration_ms("step", given["step"]))
 
 
+def times(given: Mapping[str, str]) -> dict[str, int]:
+    """`start_ms` and `end_ms` of a question about series, as far as it names them. Raises QueryRefused."""
+    return {
+        f"{name}_ms": time_ms(name, given[name]) for name in ("start", "end") if given.get(name)
+    }
+
+
 def lookback_ms(given: Mapping[str, str]) -> int:
     """How old the newest sample of a series may be."""
     text = given.get("lookback_delta")

@@ -7,7 +7,8 @@ format wants; exemplars are such.
 from __future__ import annotations
 
 import struct
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
+from itertools import islice
 from typing import NamedTuple
 
 import cramjam
@@ -18,6 +19,9 @@ from meterd.promql.refusal import BAD_DATA, QueryRefused
 BODY_BYTES_MAX = 4 << 20  # as it comes
 UNPACKED_BYTES_MAX = 32 << 20
 SAMPLES_MAX = 100_000
+SERIES_MAX = 20_000  # Prometheus sends 2,000 at most, unless it is told otherwise
+FIELDS_AT_ONCE = 1000  # a few milliseconds
+INNER_FIELDS_MAX = 16  # of a label or a sample, which have two
 PROTO = "proto=prometheus.writerequest"
 LABELS_MAX = 1000  # of one series, as they come
 FIELDS_MAX = (
@@ -79,6 +83,14 @@ class _Count:
     """How many fields a request has had."""
 
     fields = 0
+    _paused = 0
+
+    def is_time(self) -> bool:
+        """Whether enough has been read since the last pause for another one."""
+        if self.fields - self._paused < FIELDS_AT_ONCE:
+            return False
+        self._paused = self.fields
+        return True
 
 
 def _fields(data: bytes, count: _Count) -> Iterator[tuple[int, int | bytes]]:
@@ -119,7 +131,10 @@ def _message(value: int | bytes, count: _Count) -> dict[int, int | bytes]:
     """The last of each field of a message within."""
     if not isinstance(value, bytes):
         raise _malformed("a message is a number")
-    return dict(_fields(value, count))
+    found = list(islice(_fields(value, count), INNER_FIELDS_MAX + 1))
+    if len(found) > INNER_FIELDS_MAX:
+        raise _malformed(f"a label or a sample has more than {INNER_FIELDS_MAX} fields")
+    return dict(found)
 
 
 def _sample(value: int | bytes, count: _Count) -> tuple[int, float]:
@@ -130,37 +145,47 @@ def _sample(value: int | bytes, count: _Count) -> tuple[int, float]:
     return time - (1 << 64) if time >> 63 else time, struct.unpack("<d", number)[0]
 
 
-def decoded(body: bytes) -> Iterator[Sent]:
-    """All series of a request, one after the other. Raises QueryRefused."""
+def decoded(body: bytes) -> Iterator[Sent | None]:
+    """All series of a request, one after the other; between them None, where others are to have their turn. Raises QueryRefused."""
     try:
-        yield from _series(unpacked(body))
+        yield from _request(unpacked(body))
     except IndexError:
         raise _malformed("it ends within a number") from None
 
 
-def _series(message: bytes) -> Iterator[Sent]:
-    samples, count = 0, _Count()
+def _request(message: bytes) -> Iterator[Sent | None]:
+    series, samples, count = 0, 0, _Count()
     for number, value in _fields(message, count):
-        one, labels, wrong = Sent({}, [], []), 0, ""
-        if number == 1:
-            if not isinstance(value, bytes):
-                raise _malformed("a series is a number")
-            for part, inner in _fields(value, count):
-                if part == 1:
-                    labels += 1
-                    if labels > LABELS_MAX:
-                        raise _malformed(f"a series has more than {LABELS_MAX} fields of labels")
-                    label = _message(inner, count)
-                    name = _text(label.get(1, b""))
-                    wrong = f"the label {name[:80]!r} comes twice" if name in one.labels else wrong
-                    one.labels[name] = _text(label.get(2, b""))
-                elif part == 2:
-                    time_ms, sample = _sample(inner, count)
-                    one.times_ms.append(time_ms)
-                    one.values.append(sample)
-                elif part == HISTOGRAMS:
-                    wrong = "native histograms are not kept"
-        samples += len(one.values)
-        if samples > SAMPLES_MAX:
-            raise _malformed(f"it has more than {SAMPLES_MAX} samples")
-        yield one._replace(wrong=wrong)
+        if count.is_time():
+            yield None
+        if number != 1:
+            continue
+        if not isinstance(value, bytes):
+            raise _malformed("a series is a number")
+        one = yield from _series(value, count)
+        series, samples = series + 1, samples + len(one.values)
+        if series > SERIES_MAX or samples > SAMPLES_MAX:
+            raise _malformed(f"it has more than {SERIES_MAX} series or {SAMPLES_MAX} samples")
+        yield one
+
+
+def _series(message: bytes, count: _Count) -> Generator[None, None, Sent]:
+    one, labels, wrong = Sent({}, [], []), 0, ""
+    for part, inner in _fields(message, count):
+        if count.is_time():
+            yield None
+        if part == 1:
+            labels += 1
+            if labels > LABELS_MAX:
+                raise _malformed(f"a series has more than {LABELS_MAX} fields of labels")
+            label = _message(inner, count)
+            name = _text(label.get(1, b""))
+            wrong = f"the label {name[:80]!r} comes twice" if name in one.labels else wrong
+            one.labels[name] = _text(label.get(2, b""))
+        elif part == 2:
+            time_ms, sample = _sample(inner, count)
+            one.times_ms.append(time_ms)
+            one.values.append(sample)
+        elif part == HISTOGRAMS:
+            wrong = "native histograms are not kept"
+    return one._replace(wrong=wrong)

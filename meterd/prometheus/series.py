@@ -17,7 +17,7 @@ from core import rows
 from core.database import Connection, Database
 from core.rows import Row
 from core.service_identity import SERVICE
-from core.turns import give_way
+from core.turns import give_way, in_turns
 from meterd import tables
 from meterd.metrics import metrics
 from meterd.promql.pattern import pattern_of
@@ -87,21 +87,28 @@ async def ids_of(
         held = await rows.count(db, SERIES, SERIES.c.project_id == project_id)
     new = [digest for digest in several if digest not in known][: max(0, SERIES_MAX - held)]
     old = [digest for digest, one in known.items() if one.until_us <= now_us]
-    if not new and not old:
-        return known
+    unsure = new + old
+    for at in range(0, len(unsure), AT_ONCE):
+        some = {digest: several[digest] for digest in unsure[at : at + AT_ONCE]}
+        known |= await _written_down(service, project_id, some)
+    return known
+
+
+async def _written_down(
+    service: Service, project_id: str, several: Mapping[str, Labels]
+) -> dict[str, Known]:
+    """Say of some series that they are sent now, in one transaction."""
+    now_us = service.now_us()
     async with service.database.write() as db:
-        there = await _known(db, project_id, new + old)  # others may have been quicker
-        missing = [digest for digest in new + old if digest not in there]
+        there = await _known(db, project_id, list(several))  # others may have been quicker
+        missing = [digest for digest in several if digest not in there]
         made = [_row(service, project_id, digest, several[digest]) for digest in missing]
-        if made:
-            await rows.insert_all(db, SERIES, made)
-        names = [one.metric_id for one in there.values() if one.until_us <= now_us]
-        for at in range(0, len(names), AT_ONCE):
-            some = SERIES.c.id.in_(names[at : at + AT_ONCE])
-            await rows.update_where(db, SERIES, {"seen_us": now_us}, some)
+        await rows.insert_all(db, SERIES, made)
+        if names := [one.metric_id for one in there.values() if one.until_us <= now_us]:
+            await rows.update_where(db, SERIES, {"seen_us": now_us}, SERIES.c.id.in_(names))
     names_of = {digest: one.metric_id for digest, one in there.items()}
     names_of |= {row["digest"]: row["id"] for row in made}
-    return known | {digest: Known(name, now_us + SEEN_US) for digest, name in names_of.items()}
+    return {digest: Known(name, now_us + SEEN_US) for digest, name in names_of.items()}
 
 
 async def forget(service: Service) -> int:
@@ -191,19 +198,19 @@ async def matching(database: Database, sight: Sight, matchers: Sequence[Matcher]
     )
     fits = condition_of(matchers)
     found: list[Found] = []
-    known = set[tuple[tuple[str, str], ...]]()
+    known = set[int]()  # hashes: so many labels would keep the collector of garbage busy
     for source in (_sent(sight, name), _own(sight, name)):
         async with database.read() as db:
-            ids = list((await db.execute(source.ids)).scalars())
+            ids = [row["id"] for row in await rows.rows(db, source.ids)]
         for at in range(0, len(ids), AT_ONCE):
             some = source.rows.where(source.key.in_(ids[at : at + AT_ONCE]))
             async with database.read() as db:
                 held = await rows.rows(db, some.order_by(source.key))
-            for row in held:
+            async for row in in_turns(held, max(1, 2 * AT_ONCE // (1 + len(matchers)))):
                 if row["project_id"] not in source.projects and not sight.of_all:
                     continue  # it has changed hands meanwhile
                 one = source.read(row)
-                told = tuple(one.labels.items())
+                told = hash(tuple(one.labels.items()))
                 if told in known:  # users of a project may call resources alike
                     one.labels["resource_id"] = row["row_id"]
                 known.add(told)

@@ -12,9 +12,10 @@ import msgspec
 import pytest
 
 from core import rows
-from meterd.prometheus import series
+from meterd.prometheus import remote_write, series
 from meterd.prometheus.scrape import Measured, Scrape
 from meterd.prometheus.series import Sight
+from meterd.promql.refusal import QueryRefused
 from tests.compute_site import PROJECTS, NearLink
 from tests.identity_site import Reply
 from tests.meter_site import MeterSite
@@ -165,6 +166,7 @@ def test_a_body_that_cannot_be_read_is_refused(site: MeterSite, body: bytes) -> 
         ("query_range", {"query": "up", "start": 0, "end": 1e9, "step": 1}),
         ("query_range", {"query": "up", "start": 0, "end": 1, "step": 0}),
         ("series", {}),
+        ("labels", {"start": "soon"}),
         ("series", {"match[]": "1 + 1"}),
         ("label/a-b/values", {}),
     ],
@@ -289,4 +291,54 @@ def test_a_small_body_does_not_become_endless_work(site: MeterSite, one: bytes) 
     raw = bytes(cramjam.snappy.compress_raw(one * 1_100_000))
     assert len(raw) < 250_000
     reply = site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus")
-    assert (reply.status, "fields" in reply.body["error"]) == (400, True)
+    assert (reply.status, "it has more than" in reply.body["error"]) == (400, True)
+
+
+def test_a_request_has_no_more_series_than_programs_send() -> None:
+    sent = remote_write.decoded(bytes(cramjam.snappy.compress_raw(b"\x0a\x00" * 900_000)))
+    with pytest.raises(QueryRefused, match="more than 20000 series"):
+        list(sent)
+
+
+def test_others_have_their_turn_within_one_long_series() -> None:
+    sent = list(remote_write.decoded(encoded([(UP, [(at, 1) for at in range(10_000)])])))
+    assert sent.count(None) >= 10
+    assert [len(one.values) for one in sent if one] == [10_000]
+
+
+def test_what_is_told_about_series_is_no_series(site: MeterSite) -> None:
+    """Prometheus sends its metadata in requests of their own."""
+    raw = bytes(cramjam.snappy.compress_raw(b"\x1a\x02\x08\x01"))
+    assert site.call("POST", "/api/v1/write", raw=raw, prefix="/prometheus").status == 204
+
+
+def test_a_selector_has_few_matchers(site: MeterSite) -> None:
+    status, told = ask(site, "query", query="up{" + 'a=~".*",' * 101 + "}")
+    assert (status, "matchers" in told) == (400, True)
+
+
+@pytest.mark.parametrize(
+    ("times", "found"),
+    [
+        ({}, ["both", "new", "old"]),
+        ({"start": -100}, ["both", "new"]),
+        ({"end": -100}, ["both", "old"]),
+        ({"start": -90_000, "end": -90_000}, ["both", "old"]),
+        ({"start": -89_999, "end": -1}, []),
+        ({"start": 1}, []),
+    ],
+)
+def test_series_and_labels_are_of_the_time_that_is_asked_for(
+    site: MeterSite, times: dict[str, int], found: list[str]
+) -> None:
+    now_s, name = site.meterd.now_us() // 1_000_000, "timed" + site.meterd.new_id()[:8]
+    ages = {"old": [90_000], "new": [0], "both": [90_000, 0]}
+    sent = [
+        ({"__name__": name, "age": age, age: "1"}, [((now_s - one) * 1000, 1) for one in several])
+        for age, several in ages.items()
+    ]
+    assert site.call("POST", "/api/v1/write", raw=encoded(sent), prefix="/prometheus").status == 204
+    given: dict[str, Any] = {"match[]": name} | {key: now_s + at for key, at in times.items()}
+    assert sorted(one["age"] for one in ask(site, "series", **given)) == found
+    assert ask(site, "label/age/values", **given) == found
+    assert [one for one in ask(site, "labels", **given) if one in ages] == found
