@@ -246,12 +246,15 @@ def _summed(
 async def searched(points: Points, request: Any) -> dict[str, bytes]:
     """Values for which a query holds, by metric."""
     asked = msgspec.convert(request, Searched, strict=False)
-    found = {}
+    found, count = {}, 0
     for metric in asked.metrics:
         several = await _series(points, metric, Window(asked.start, asked.stop))
         kept = []
         for step, (times, values) in several:
-            fits = np.broadcast_to(holds(asked.query, values), values.shape).astype(bool)
+            told = await in_thread(partial(holds, asked.query, values))
+            fits = np.broadcast_to(told, values.shape).astype(bool)
+            count += int(fits.sum())
+            check_length(count)
             kept.append((step, times[fits], values[fits]))
         found[metric.id] = await written(kept)
     return found

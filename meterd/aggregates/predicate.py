@@ -17,17 +17,15 @@ JOINS: Mapping[str, Callable[[Any, Any], Any]] = {
 }
 
 
-def holds(query: Any, values: NDArray[np.float64]) -> Any:
-    """What a query makes of each value: whether it holds, or a number inside another query."""
+def holds(query: Any, values: NDArray[np.float64], go_on: Callable[[], None]) -> Any:
+    """What a query makes of each value: a number, which is 1 or 0 for whether something holds. `go_on` is called before each operation."""
     if not isinstance(query, dict):
-        return query
+        return np.float64(query)
     ((operator, inner),) = query.items()
-    if operator in JOINS:
-        return reduce(JOINS[operator], [holds(one, values) for one in inner])
-    left, right = (
-        [holds(one, values) for one in inner]
-        if isinstance(inner, list)
-        else (values, holds(inner, values))
-    )
+    if isinstance(inner, list):
+        sides = (holds(one, values, go_on) for one in inner)  # few of them in memory at once
+    else:
+        sides = (one for one in (values, holds(inner, values, go_on)))
+    go_on()
     with np.errstate(all="ignore"):
-        return BINARY[operator](left, right)
+        return np.asarray(reduce(JOINS.get(operator) or BINARY[operator], sides), np.float64)

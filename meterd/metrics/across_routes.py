@@ -50,13 +50,18 @@ class Across:
     async def across(self, call: Call) -> Any:
         """Metrics by their ids, aggregated once more across them."""
         given = arguments.every(call, "metric") if call.request.method == "GET" else body_of(call)
+        found = await self._named(call, given)
+        return await self._across(call, found, list(found.metrics.values()))
+
+    async def _named(self, call: Call, given: Any) -> Named:
+        """Metrics by their ids. Raises 400, 403, 404."""
         names = IDS(given, ())
         found = await selection.by_ids(self._service, call, names)
         for name in names:
             if name not in found.metrics:
                 raise metrics.no_such_metric(name)
         call.allowed = True
-        return await self._across(call, found, list(found.metrics.values()))
+        return found
 
     async def across_resources(self, call: Call) -> Any:
         """The metric of a name of all resources that fit a query, also by groups."""
@@ -125,9 +130,7 @@ class Across:
 
     async def search(self, call: Call) -> Any:
         """Measures whose values fit a query."""
-        names = IDS(arguments.every(call, "metric_id"), ())
-        found = await selection.by_ids(self._service, call, names)
-        call.allowed = True
+        found = await self._named(call, arguments.every(call, "metric_id"))
         if not call.raw:
             raise MetricFault(400, "No query specified in body")
         query = checked(body_of(call))

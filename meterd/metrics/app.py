@@ -99,7 +99,9 @@ class MetricApp(App):
             refused = refusal(Fault(406, "Answers are application/json."))
             return page_of(refused)
         response = await super().handle(request)
-        if response.status >= 400 and kinds[0] in PAGE_TYPES:
+        # Gnocchi's users count on pages for their own mistakes alone
+        pages = PAGE_TYPES if response.status < 500 else PAGE_TYPES - JSON_TYPES
+        if response.status >= 400 and kinds[0] in pages:
             return page_of(response)
         if isinstance(response.body, bytes) and 0 < len(response.body) <= SPACED_BYTES_MAX:
             response.body = msgspec.json.format(response.body, indent=0)

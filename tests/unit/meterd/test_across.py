@@ -2,13 +2,18 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
 import numpy as np
 import pytest
 
-from meterd.aggregates.answers import shares
+from core.errors import Refused, Unavailable
+from meterd.aggregates.answers import ANSWER_VALUES_MAX, searched, shares
 from meterd.aggregates.reading import Window
+from meterd.contract import Incoming
+from meterd.local_measures import LocalMeasures
+from meterd.points import MemoryPoints
 from tests.gnocchi_site import GnocchiSite
 from tests.identity_site import Reply
 
@@ -100,3 +105,56 @@ def test_values_can_be_searched_for(servers: GnocchiSite) -> None:
 def test_a_step_counts_with_the_part_that_lies_within() -> None:
     found = shares(np.array([0, 10, 20]), 10, Window(5, 22))
     assert found.tolist() == [0.5, 1.0, 0.2]
+
+
+def search(metric: GnocchiSite, query: Any, *more: str) -> Reply:
+    name = metric.ask("GET", "/resource/instance/a").body["metrics"]["cpu"]
+    names = "&".join(f"metric_id={one}" for one in (name, *more))
+    return metric.ask("POST", f"/search/metric?{names}", query)
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        {">": {"**": [2, -1]}},
+        {"<": {"*": [1 << 62, 4]}},
+        {"=": [{"-": [{">": 1}, {">": 5}]}, 1]},
+        {"=": [{"+": [{">": 1}, {">": 0}]}, 2]},
+    ],
+)
+def test_a_search_reckons_with_all_as_with_numbers(servers: GnocchiSite, query: Any) -> None:
+    (found,) = search(servers, query).body.values()
+    assert len(found) == len(HOURS)
+
+
+def test_a_search_says_that_a_metric_is_none(servers: GnocchiSite) -> None:
+    assert search(servers, {">": 0}, "a0000000-0000-4000-8000-000000000000").status == 404
+
+
+def test_the_answer_to_a_search_is_no_longer_than_others() -> None:
+    async def work() -> None:
+        points, count = MemoryPoints(), ANSWER_VALUES_MAX // 2 + 1
+        many = Incoming([at * 10**9 for at in range(count)], [1.0] * count, 1)
+        await points.write({"a": many, "b": many})
+        metrics = [{"id": name, "method": "mean", "spans": {10**9: None}} for name in "ab"]
+        await searched(points, {"metrics": metrics, "query": {">": 0}})
+
+    with pytest.raises(Refused, match="More than"):
+        asyncio.run(work())
+
+
+@pytest.mark.parametrize(
+    ("accept", "kind"), [("*/*", "application/json"), ("text/html", "text/html")]
+)
+def test_an_absent_daemon_is_told_as_json_unless_a_page_is_asked_for(
+    servers: GnocchiSite, accept: str, kind: str
+) -> None:
+    class Away(MemoryPoints):
+        async def newest(self, metric_ids: Any) -> dict[str, int]:
+            raise Unavailable("NoAnswer", f"nothing is known of {metric_ids}")
+
+    assert isinstance(servers.service.measures, LocalMeasures)
+    servers.service.measures.points = Away()
+    path = "/resource/instance/a/metric/cpu/measures"
+    reply = servers.ask("GET", path, accept=f"{accept}, */*;q=0.1")
+    assert (reply.status, reply.headers["content-type"].partition(";")[0]) == (503, kind)
