@@ -9,7 +9,7 @@ from authd import trusts as lent
 from authd.tables import assignment, credential, group, limit, project, role, trust, user
 from core import rows
 from core.api.fault import conflict, forbidden, not_found
-from core.database import Connection
+from core.database import Connection, changed
 from core.revocation import DOMAIN
 from core.rows import Row
 
@@ -83,6 +83,7 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
     await rows.delete(db, group.group, group.group.c.domain_id == domain_id)
     await rows.delete(db, user.user, user.user.c.domain_id == domain_id)
     await rows.delete(db, role.role, role.role.c.domain_id == domain_id)
+    changed(db, "project", *(await db.execute(projects)).scalars())
     await rows.delete(db, TABLE, TABLE.c.domain_id == domain_id)
     await rows.delete(db, TABLE, TABLE.c.id == domain_id)
     await revocations.add(db, DOMAIN, domain_id, now_us)

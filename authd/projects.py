@@ -10,7 +10,7 @@ from authd.authority import TREE_DEPTH_MAX
 from authd.tables import assignment, project, user
 from core import rows
 from core.api.fault import bad_request, conflict, forbidden, not_found
-from core.database import Connection
+from core.database import Connection, changed
 from core.revocation import PROJECT
 from core.rows import Row
 
@@ -117,4 +117,5 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
         .values(default_project_id=None)
     )
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
+    changed(db, "project", row["id"])
     await revocations.add(db, PROJECT, row["id"], now_us)

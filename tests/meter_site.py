@@ -8,8 +8,10 @@ from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from authd.tables import project
 from computed.agent.meters import LinkedMeterApi, Meters
 from computed.agent.outbox import Outbox
+from core import rows
 from core.policy import Policy
 from meterd.accounting.record import Record
 from meterd.alarms import app as alarms
@@ -72,6 +74,19 @@ class MeterSite(StackSite):
     async def _account_of(self, project_id: str) -> Account:
         """The demo project alone keeps objects."""
         return Account(1, 2, 3) if project_id == PROJECTS["demo"] else Account(0, 0, 0)
+
+    def add_projects(self) -> None:
+        """Have Identity know the projects, each in a domain of its own."""
+
+        async def add() -> None:
+            async with self.database.write() as db:
+                for name, project_id in PROJECTS.items():
+                    row = {"id": project_id, "name": name, "description": "", "enabled": True}
+                    row |= {"is_domain": False, "options": {}, "extra": {}}
+                    within = dict.fromkeys(("domain_id", "parent_id"), f"of {name}")
+                    await rows.insert(db, project.project, row | within)
+
+        self.run(add())
 
     def meters_of(self, host: str) -> Meters:
         """What measures the guests of a host; it has heard what it is to measure."""

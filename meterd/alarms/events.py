@@ -17,6 +17,7 @@ from core.database import Changes, Connection, after_commit
 from core.jobs.queue import Job, Requester
 from core.jobs.worker import Finish, JobHandler, Worker
 from core.rows import Row
+from meterd import departure
 from meterd.alarms import notice, window
 from meterd.alarms.alarms import TABLE, time_text
 from meterd.alarms.definition import ALARM, EVENT
@@ -35,7 +36,8 @@ WAITING = (TABLE.c.type == EVENT, TABLE.c.enabled)
 
 
 def subscribe(service: Service) -> None:
-    """Have alarms hear of servers."""
+    """Have alarms hear of servers, and of the end of their projects."""
+    departure.subscribe(service)
 
     async def hear(db: Connection, changes: Changes) -> None:
         if "server" not in changes:
@@ -122,4 +124,5 @@ async def occurred(
 
 def worker_of(service: Service) -> Worker[Service]:
     """One process's share of what alarms are to hear, and of what is to be said of them."""
-    return Worker(service, JOBS, {KIND: JobHandler(raise_all), notice.KIND: notice.HANDLER})
+    handlers = {KIND: JobHandler(raise_all), notice.KIND: notice.HANDLER}
+    return Worker(service, JOBS, handlers | {departure.KIND: departure.HANDLER})

@@ -1,0 +1,89 @@
+"""When a project is deleted its alarms fall silent in the same transaction; then they go, and all else that its users have brought here.
+
+What the cloud has measured of its servers and volumes stays as long as it would have, as they do, and so does its usage.
+"""
+
+from __future__ import annotations
+
+import sqlalchemy as sa
+
+from authd.tables import project as identity
+from core import rows
+from core.database import Changes, Connection, after_commit
+from core.jobs.queue import FOLLOW_S, Job, Requester
+from core.jobs.worker import Finish, JobHandler
+from core.rows import Row
+from core.service_identity import SERVICE
+from meterd import tables
+from meterd.alarms import alarms
+from meterd.alarms.notice import JOBS, nothing
+from meterd.metrics import metrics, resources
+from meterd.service import Service
+
+KIND = "project.forget"
+ALARMS_AT_ONCE = 10  # in one transaction, each with its history
+AT_ONCE = 200
+RESOURCES, METRICS, SERIES = tables.resource, tables.metric, tables.series
+
+
+def subscribe(service: Service) -> None:
+    """Hear of projects that are deleted."""
+
+    async def hear(db: Connection, changes: Changes) -> None:
+        for project_id in sorted(changes.get("project", ())):
+            if await rows.by_id(db, identity.project, project_id) is None:
+                await _silence(service, db, project_id)
+
+    service.database.accounts.append(hear)
+
+
+async def _silence(service: Service, db: Connection, project_id: str) -> None:
+    silent = {"enabled": False, "due_us": None}
+    await rows.update_where(db, alarms.TABLE, silent, alarms.TABLE.c.project_id == project_id)
+    for table in (JOBS.table, alarms.QUOTAS):
+        await rows.delete(db, table, table.c.project_id == project_id)
+    by = Requester(SERVICE.project_id, SERVICE.user_id)
+    job = Job(service.new_id(), KIND, project_id, by, service.now_us(), FOLLOW_S, 0, {})
+    await JOBS.add(db, job)
+    after_commit(db, "alarms", service.wake)
+
+
+async def forget(service: Service, row: Row) -> Finish:
+    """Remove what a project has left, some in each transaction."""
+    while True:
+        async with service.database.write() as db:
+            lost = await _remove_some(db, row["subject_id"])
+        if lost is None:
+            return nothing
+        await metrics.forget(service, lost)
+
+
+async def _remove_some(db: Connection, project_id: str) -> list[str] | None:
+    """Ids of the metrics that went with it; None when nothing is left. What it has measured for other projects is theirs."""
+
+    async def some(table: sa.Table, most: int, *conditions: sa.ColumnElement[bool]) -> list[str]:
+        found = await db.execute(sa.select(table.c.id).where(*conditions).limit(most))
+        return list(found.scalars())
+
+    if names := await some(alarms.TABLE, ALARMS_AT_ONCE, alarms.TABLE.c.project_id == project_id):
+        for name in names:
+            await alarms.remove(db, name)
+        return []
+    is_own = sa.func.coalesce(RESOURCES.c.project_id, project_id) == project_id
+    made = RESOURCES.c.creator_project_id == project_id
+    if names := await some(RESOURCES, AT_ONCE, resources.CURRENT, made, is_own):
+        return await resources.delete(db, names)
+    of_others = sa.exists().where(
+        RESOURCES.c.id == METRICS.c.resource_id, resources.CURRENT, ~is_own
+    )
+    for table, own in (
+        (METRICS, (METRICS.c.creator_project_id == project_id) & ~of_others),
+        (SERIES, SERIES.c.project_id == project_id),
+    ):
+        if names := await some(table, AT_ONCE, own):
+            await rows.delete(db, table, table.c.id.in_(names))
+            return names
+    return None
+
+
+HANDLER: JobHandler[Service] = JobHandler(forget)

@@ -1,0 +1,88 @@
+"""What telemetry keeps of a project that is deleted, and what it does not."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from authd import domains, projects
+from core import rows
+from meterd import tables
+from meterd.alarms.evaluator import Evaluator
+from tests.alarm_definitions import on_event, on_metrics
+from tests.compute_site import PROJECTS
+from tests.meter_site import MeterSite
+from tests.unit.meterd.test_alarms_on_metrics import OTHER, RESOURCE, measured
+from tests.unit.meterd.test_series import send
+
+DEMO = PROJECTS["demo"]
+
+
+@pytest.fixture
+def own(tmp_path: Path) -> Iterator[MeterSite]:
+    with contextlib.closing(MeterSite(tmp_path)) as made:
+        made.add_projects()
+        policy = {"name": "load", "definition": [{"granularity": 60, "points": 60}]}
+        assert made.metric("POST", "/v1/archive_policy", policy, who="admin").status == 201
+        yield made
+
+
+def delete(site: MeterSite, *, with_domain: bool = False) -> None:
+    """The demo project, as the Identity API does it."""
+
+    async def work() -> None:
+        async with site.database.write() as db:
+            if with_domain:
+                await domains.delete(db, {"id": "of demo", "enabled": False}, 0)
+            else:
+                await projects.delete(db, await projects.get(db, DEMO), 0)
+
+    site.run(work())
+
+
+def counts(site: MeterSite) -> dict[str, int]:
+    """Rows by table, and metrics that have points."""
+
+    async def work() -> dict[str, int]:
+        async with site.database.read() as db:
+            found = {
+                name: await rows.count(db, one) for name, one in tables.metadata.tables.items()
+            }
+        return found | {"points": len(await site.meterd.measures.metric_ids())}
+
+    return site.run(work())
+
+
+@pytest.mark.parametrize("with_domain", [False, True])
+def test_alarms_fall_silent_with_their_project(own: MeterSite, *, with_domain: bool) -> None:
+    """At once, before anything is removed; those of others do not."""
+    own.make_alarm(on_metrics())
+    own.make_alarm(on_metrics(), who="other")
+    delete(own, with_domain=with_domain)
+    assert own.run(Evaluator(own.meterd).look()) == 1
+
+
+def test_what_its_users_brought_goes_and_all_else_stays(own: MeterSite) -> None:
+    """Usage stays, what the cloud has measured, and what is another project's."""
+    own.boot()
+    for host in own.agents:
+        own.measure(host, after_s=1)
+    own.make_alarm(on_event(), who="other")
+    assert send(own, {"__name__": "load"}, 1, who="other").status < 300
+    given = {"id": OTHER, "metrics": {"load": {"archive_policy_name": "load"}}}
+    assert own.metric("POST", "/v1/resource/generic", given, who="other").status == 201
+    before = counts(own)
+    assert before["meter_usage"] and before["points"] > 1
+    for number in range(12):
+        own.make_alarm(on_metrics(name=str(number)))
+    quota = {"project_id": DEMO, "quotas": [{"resource": "alarms", "limit": 20}]}
+    assert own.alarming("POST", "/v2/quotas", quota, who="admin").status == 201
+    measured(own, RESOURCE, (1, 2))
+    assert own.metric("POST", "/v1/metric", {"archive_policy_name": "load"}).status == 201
+    assert send(own, {"__name__": "load"}, 1).status < 300
+    delete(own)
+    own.run(own.notices.run_until_idle())
+    assert counts(own) == before
