@@ -22,6 +22,7 @@ from meterd.alarms.definition import (
     basic_rules,
 )
 from meterd.alarms.evaluation import Statistics
+from meterd.metrics.operations import ACROSS
 from meterd.service import Service
 
 METRIC, PROMQL = "/metric/v1", "/prometheus/api/v1/query"
@@ -75,7 +76,8 @@ def question(rule: Row, now_us: int) -> tuple[str, str, Any]:
     if plain != method:
         # of each metric: that of the mean would fall when one joins that begins at 0
         values = ["rateofchange", values]
-    body: Row = {"operations": ["aggregate", plain, values]}
+    # metrics have no order and are few: of the last, first or percentile of each the mean is taken
+    body: Row = {"operations": ["aggregate", plain if plain in ACROSS else "mean", values]}
     if rule["type"] == BY_RESOURCES:
         search = decoded(rule["query"].encode())
         body |= {"search": search, "resource_type": rule["resource_type"]}
@@ -144,6 +146,8 @@ def _message(answer: Any) -> str:
 async def check_rule(service: Service, alarm: Row) -> None:
     """Refuse what could never be asked, by what the database answers: a stack may be waiting in its transaction. Raises Fault 400."""
     for rule in rules_of(alarm):
+        if rule["type"] == BY_METRICS and not rule["metrics"]:
+            raise bad_request("The rule names no metrics.")
         if rule["type"] != BY_RESOURCES:
             continue
         context = service.context(alarm["project_id"], alarm["user_id"])

@@ -22,7 +22,10 @@ BY_ID = "gnocchi_aggregation_by_metrics_threshold"
 @pytest.fixture
 def metric(site: MeterSite) -> str:
     """The load of something: 60 and then 70 in the last two minutes."""
-    policy = {"name": "load", "aggregation_methods": ["mean", "rate:mean"]}
+    policy = {
+        "name": "load",
+        "aggregation_methods": ["mean", "rate:mean", "last", "first", "95pct"],
+    }
     policy["definition"] = [{"granularity": 60, "points": 60}]  # type: ignore[assignment]
     assert site.metric("POST", "/v1/archive_policy", policy, who="admin").status in {201, 409}
     return measured(site, RESOURCE, (10, 60, 70))
@@ -91,6 +94,25 @@ def test_who_joins_a_group_does_not_look_like_less_work(
         measured(site, OTHER, (5,))
     shown = look(site, kind, rule_of(kind, metric, aggregation_method=method, **members))
     assert shown["state_reason"].endswith(f"most recent: {last}")
+
+
+@pytest.mark.parametrize("kind", [OF_SOME, BY_ID])
+@pytest.mark.parametrize(
+    ("method", "last"), [("last", 40.0), ("first", 40.0), ("95pct", 40.0), ("rate:last", 7.0)]
+)
+def test_what_only_one_metric_can_have_is_averaged_over_several(
+    site: MeterSite, metric: str, kind: str, method: str, last: float
+) -> None:
+    members: dict[str, Any] = {"metrics": [metric, measured(site, OTHER, (2, 6, 10))]}
+    if kind == OF_SOME:
+        members = {"query": json.dumps({"in": {"id": [RESOURCE, OTHER]}})}
+    shown = look(site, kind, rule_of(kind, metric, aggregation_method=method, **members))
+    assert shown["state_reason"].endswith(f"most recent: {last}")
+
+
+def test_a_rule_on_no_metrics_is_refused(site: MeterSite) -> None:
+    given = {"name": "a", "type": BY_ID, f"{BY_ID}_rule": threshold(metrics=[])}
+    assert site.alarming("POST", "/v2/alarms", given).status == 400
 
 
 @pytest.mark.parametrize(
