@@ -12,7 +12,7 @@ from blockd.states import SnapshotEvent, VolumeEvent
 from core import rows
 from core.api.context import RequestContext
 from core.api.fault import bad_request
-from core.database import Connection, changed
+from core.database import Connection, changed, happened
 from core.rows import Row
 
 
@@ -38,6 +38,7 @@ async def begin(
     if not row["placed"]:
         await rows.delete(db, volumes.TABLE, volumes.TABLE.c.id == row["id"])
         changed(db, "volume", row["id"])
+        happened(db, "volume", "delete", row)
         return
     await work.add(db, service, context, "volume.delete", row["id"], deadline_s=work.REMOVE_S)
 

@@ -13,7 +13,7 @@ from blockd.tables import snapshot
 from core import rows
 from core.api.context import RequestContext
 from core.api.fault import bad_request
-from core.database import Connection, changed
+from core.database import Connection, changed, happened
 from core.rows import Row
 from core.service_identity import is_service
 
@@ -39,7 +39,10 @@ async def move(
 ) -> bool:
     """Let something happen to a snapshot whose status allows it; whether it does."""
     changes["updated_us"] = service.now_us()
-    return await rows.move(db, TABLE, snapshot_id, event.value, changes)
+    moved = await rows.move(db, TABLE, snapshot_id, event.value, changes)
+    if moved and event is SnapshotEvent.CREATED:
+        happened(db, "snapshot", "create", {"id": snapshot_id})
+    return moved
 
 
 async def begin(db: Connection, service: Service, row: Row, event: SnapshotEvent) -> None:

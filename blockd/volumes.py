@@ -11,11 +11,12 @@ from blockd.service import Service
 from blockd.states import AT_REST, VolumeEvent, resting
 from blockd.tables import attachment, snapshot, transfer, volume
 from core import rows
-from core.database import Connection, changed
+from core.database import Connection, changed, happened
 from core.rows import Row
 
 TABLE = volume.volume
 ACCOUNTED = frozenset({"project_id", "size", "volume_type_id"})  # who pays for what
+ENDS = {VolumeEvent.CREATED: "create", VolumeEvent.EXTENDED: "extend"}
 
 
 async def get(db: Connection, volume_id: str) -> Row:
@@ -46,7 +47,10 @@ async def move(
     if to.to == AT_REST:
         held = await attachments_of(db, volume_id)
         to = to._replace(to=resting(one["status"] for one in held))
-    return await rows.move(db, TABLE, volume_id, to, {**changes, "updated_us": service.now_us()})
+    moved = await rows.move(db, TABLE, volume_id, to, {**changes, "updated_us": service.now_us()})
+    if moved and event in ENDS:
+        happened(db, "volume", ENDS[event], {"id": volume_id})
+    return moved
 
 
 async def begin(

@@ -18,7 +18,7 @@ from core import rows
 from core.api.call import Call
 from core.api.context import RequestContext
 from core.api.fault import conflict
-from core.database import Connection, after_commit, changed
+from core.database import Connection, after_commit, changed, happened
 from core.jobs.queue import Job, JobQueue, Requester
 from core.rows import Row
 
@@ -176,6 +176,9 @@ async def conclude(
     row = await rows.by_id(db, ACTIONS, action_id) if action_id else None
     if row is None:
         return
+    if not all(one["finish_us"] for one in row["events"]):
+        what = f"{row['action']} failed" if error else row["action"]
+        happened(db, "server", what, {"id": row["server_id"]})
     now_us = service.now_us()
     events = [
         one

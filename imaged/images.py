@@ -9,7 +9,7 @@ import sqlalchemy as sa
 
 from core import rows
 from core.api.fault import Fault, conflict
-from core.database import Connection, Database, changed
+from core.database import Connection, Database, changed, happened
 from core.identity import Identity
 from core.rows import Row
 from core.turns import give_way
@@ -182,6 +182,7 @@ async def create(db: Connection, row: Row) -> None:
             raise conflict(f"Image ID {row['id']} already exists!")
     await rows.insert(db, TABLE, row)
     changed(db, "image", row["id"])
+    happened(db, "image", "create", row)
 
 
 async def bury(db: Connection, image_id: str, now_us: int) -> None:
@@ -207,4 +208,8 @@ async def move(db: Connection, row: Row, to: str, now_us: int, **changes: Any) -
     same = (TABLE.c.id == row["id"], TABLE.c.status == row["status"])
     if not await rows.update_where(db, TABLE, changes, *same):
         raise conflict(f"Image {row['id']} has changed meanwhile.")
+    if to == states.DELETED:
+        happened(db, "image", "delete", row)
+    elif to == states.ACTIVE and row["status"] != states.DEACTIVATED:
+        happened(db, "image", "activate", row)
     return {**row, **changes}

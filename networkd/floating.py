@@ -7,7 +7,7 @@ from typing import NamedTuple
 import sqlalchemy as sa
 
 from core import rows
-from core.database import Connection, changed
+from core.database import Connection, changed, happened
 from core.rows import Row
 from networkd import networks, ports, quarantine, routers
 from networkd.addresses import Choice
@@ -154,4 +154,5 @@ async def remove(db: Connection, row: Row) -> None:
         await quarantine.add(db, holder, held[row["floating_port_id"]])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     changed(db, "floating_ip", row["id"])
+    happened(db, "floating_ip", "delete", row)
     await ports.drop(db, row["floating_port_id"])

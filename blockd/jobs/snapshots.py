@@ -10,7 +10,7 @@ from blockd.jobs.handler import Finish, JobHandler, nothing
 from blockd.service import Service
 from blockd.states import SnapshotEvent
 from core import rows
-from core.database import Connection, changed
+from core.database import Connection, changed, happened
 from core.errors import Conflict
 from core.rows import Row
 
@@ -47,6 +47,7 @@ async def delete(service: Service, work: Row) -> Finish:
     async def finish(db: Connection) -> None:
         await rows.delete(db, snapshots.TABLE, snapshots.TABLE.c.id == row["id"])
         changed(db, "snapshot", row["id"])
+        happened(db, "snapshot", "delete", row)
         await names.leave(db, service, work, row["engine_id"])
 
     return finish

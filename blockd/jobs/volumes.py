@@ -17,7 +17,7 @@ from blockd.service import GIB, Service
 from blockd.states import SnapshotEvent, VolumeEvent
 from core import rows
 from core.callbacks import Event
-from core.database import Connection, changed
+from core.database import Connection, changed, happened
 from core.errors import Conflict, Refused
 from core.rows import Row
 from volume.port import IMAGES
@@ -140,6 +140,9 @@ async def delete(service: Service, work: Row) -> Finish:
         await rows.delete(db, volumes.TABLE, volumes.TABLE.c.id == row["id"])
         changed(db, "volume", row["id"])
         changed(db, "snapshot", *(pin["id"] for pin in pins))  # they went with it
+        for pin in pins:
+            happened(db, "snapshot", "delete", pin)
+        happened(db, "volume", "delete", row)
         if source is not None:
             await names.leave(db, service, work, source["engine_id"])
 

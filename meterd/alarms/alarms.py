@@ -15,6 +15,7 @@ from core.database import Connection
 from core.rows import Row
 from meterd.alarms.action import shown as shown_action
 from meterd.alarms.definition import ACTIONS, EVENT
+from meterd.alarms.event_types import why_never
 from meterd.service import Service
 from meterd.tables import alarm as tables
 
@@ -78,6 +79,11 @@ def due_us(row: Row, now_us: int) -> int | None:
     return now_us if row["enabled"] and row["type"] != EVENT else None
 
 
+def _never(row: Row) -> str:
+    """Why an alarm on events waits in vain, if it does. Pure."""
+    return why_never(row["rule"]) if row["type"] == EVENT else ""
+
+
 async def record(
     db: Connection, service: Service, row: Row, kind: str, detail: Mapping[str, Any], by: Asker
 ) -> None:
@@ -101,7 +107,7 @@ async def create(db: Connection, service: Service, given: Row, by: Asker) -> Row
     """Keep a new alarm. Raises Fault 403 when its project has as many as it may."""
     await check_room(db, given)
     now_us = service.now_us()
-    row: Row = {"id": service.new_id(), **given, "state_reason": NOT_EVALUATED}
+    row: Row = {"id": service.new_id(), **given, "state_reason": _never(given) or NOT_EVALUATED}
     row |= {"state_us": now_us, "changed_us": now_us, "evaluated_us": None}
     row["due_us"] = due_us(row, now_us)
     await rows.insert(db, TABLE, row)
@@ -130,6 +136,8 @@ async def replace(db: Connection, service: Service, row: Row, given: Row, by: As
     changed = {**row, **given, "changed_us": now_us}
     if changed["state"] != row["state"]:
         changed |= {"state_us": now_us, "state_reason": BY_HAND}
+    if _never(changed) or changed["state_reason"] == _never(row):
+        changed["state_reason"] = _never(changed) or NOT_EVALUATED
     changed["due_us"] = due_us(changed, now_us)
     before, after = told(row), told(changed)
     detail = {

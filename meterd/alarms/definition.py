@@ -9,7 +9,7 @@ from typing import Any
 from core.api.body import decoded
 from core.api.fault import bad_request
 from core.rows import Row
-from meterd.alarms import window
+from meterd.alarms import event_types, window
 from meterd.alarms.attribute import (
     Attribute,
     choice,
@@ -257,8 +257,19 @@ def _rule(kind: str, given: Any) -> Row:
     if kind == COMPOSITE:
         return composite("composite_rule", given)
     if kind == EVENT:
-        return taken(_EVENT, given, "event_rule")
+        return _event_rule(given)
     return taken(THRESHOLDS[kind], given, f"{kind}_rule")
+
+
+def _event_rule(given: Any) -> Row:
+    """Types of other clouds are refused. Any mere word and any trait is taken, as Aodh's own tests demand: the alarm's reason tells."""
+    rule = taken(_EVENT, given, "event_rule")
+    wanted = rule["event_type"]
+    if "." in wanted and not event_types.kinds_of(wanted):
+        known = sorted({name for one in event_types.KINDS.values() for name in one.types.values()})
+        told = f"This cloud has no such events. It has: {', '.join(known)}"
+        raise invalid("event_type", wanted, told)
+    return rule
 
 
 def _description(kind: str, rule: Row) -> str:

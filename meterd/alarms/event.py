@@ -12,9 +12,7 @@ from typing import Any
 from core.rows import Row
 from meterd.alarms.definition import ALARM, typed
 from meterd.alarms.evaluation import COMPARISONS, Decision
-
-TRAIT = "traits."
-TEXT, INTEGER = 1, 2  # types of traits
+from meterd.alarms.event_types import TRAIT
 
 
 def fits(rule: Row, event: Row) -> bool:

@@ -1,4 +1,4 @@
-"""Alarms on events hear of them: of servers that have come into another state.
+"""Alarms on events hear of them: of what has happened to servers, volumes, snapshots, images and floating addresses.
 
 What has happened is written down in the transaction in which it happens, which is one row whatever many alarms a project has. Who waits for it is
 looked for afterwards, some in each transaction, so nobody's alarms keep a server from its work.
@@ -6,68 +6,63 @@ looked for afterwards, some in each transaction, so nobody's alarms keep a serve
 
 from __future__ import annotations
 
-import logging
 from collections.abc import Sequence
 
 import sqlalchemy as sa
 
-from computed import servers
 from core import rows
-from core.database import Changes, Connection, after_commit
+from core.database import Changes, Connection, Happening, after_commit, happenings
 from core.jobs.queue import Job, Requester
 from core.jobs.worker import Finish, JobHandler, Worker
 from core.rows import Row
 from meterd import departure
+from meterd.accounting import holdings
 from meterd.alarms import notice, window
 from meterd.alarms.alarms import TABLE, time_text
 from meterd.alarms.definition import ALARM, EVENT
 from meterd.alarms.evaluator import enter
-from meterd.alarms.event import INTEGER, TEXT, decided, fits
+from meterd.alarms.event import decided, fits
+from meterd.alarms.event_types import CHANGED, KINDS, traits_of
 from meterd.alarms.notice import JOBS, nothing
 from meterd.service import Service
 from meterd.tables.alarm import work
 
-log = logging.getLogger("ringstack.alarms")
-
-SERVER_CHANGED = "compute.instance.update"
 KIND = "alarm.event"
 AT_ONCE = 20  # alarms in one transaction
 WAITING = (TABLE.c.type == EVENT, TABLE.c.enabled)
 
 
 def subscribe(service: Service) -> None:
-    """Have alarms hear of servers, and of the end of their projects."""
+    """Have alarms hear of what happens, and of the end of their projects."""
     departure.subscribe(service)
 
     async def hear(db: Connection, changes: Changes) -> None:
-        if "server" not in changes:
-            return
-        try:
-            async with db.begin_nested():
-                await servers_changed(service, db, sorted(changes["server"]))
-        except Exception:  # the transaction is not ours
-            log.exception("alarms do not hear of servers now")
+        servers = sorted(changes.get("server", ()))
+        changed = [Happening("server", CHANGED, {"id": name}) for name in servers]
+        await tell(service, db, [*changed, *happenings(db)])
 
     service.database.accounts.append(hear)
 
 
-async def servers_changed(service: Service, db: Connection, server_ids: Sequence[str]) -> None:
-    """They are in other states."""
-    table = servers.TABLE
-    homes = sa.select(table.c.project_id).where(table.c.id.in_(server_ids))
-    waiting = sa.select(TABLE.c.project_id).where(TABLE.c.project_id.in_(homes), *WAITING)
-    projects = set((await db.execute(waiting.distinct())).scalars())
-    if not projects:  # as nearly always
-        return
-    for server in await rows.among(db, table, "id", server_ids, "id"):
-        if server["project_id"] not in projects:
+async def tell(service: Service, db: Connection, several: Sequence[Happening]) -> None:
+    """Write down those events for which an alarm waits, with things as they are at the end of the transaction."""
+    for one in several:
+        kind = KINDS[one.kind]
+        if one.what not in kind.types:
+            continue
+        table, _, _ = holdings.KINDS[one.kind]
+        row = await rows.by_id(db, table, one.row["id"]) or dict(one.row)
+        project_id = row.get(kind.traits["project_id"])
+        waiting = sa.select(TABLE.c.id).where(TABLE.c.project_id == project_id, *WAITING)
+        if project_id is None or not await rows.first(db, waiting.limit(1)):  # as nearly always
             continue
         now_us, name = service.now_us(), service.new_id()
-        told = {"event": server_event(server, name, now_us), "after": ""}
-        by = Requester(server["project_id"], server["user_id"], f"req-{name}")
-        job = Job(name, KIND, server["id"], by, now_us, notice.DEADLINE_S, 0, told)
-        await JOBS.add(db, job)
-    after_commit(db, "alarms", service.wake)
+        event: Row = {"message_id": name, "event_type": kind.types[one.what]}
+        event |= {"traits": traits_of(kind, row), "generated": time_text(now_us)}
+        by = Requester(project_id, row.get("user_id", ""), f"req-{name}")
+        told = {"event": event, "after": ""}
+        await JOBS.add(db, Job(name, KIND, row["id"], by, now_us, notice.DEADLINE_S, 0, told))
+        after_commit(db, "alarms", service.wake)
 
 
 async def raise_all(service: Service, row: Row) -> Finish:
@@ -84,31 +79,6 @@ async def raise_all(service: Service, row: Row) -> Finish:
             after = alarms[-1]["id"]
             parameters = {"parameters": {"event": event, "after": after}}
             await rows.update(db, work, row["id"], parameters)
-
-
-def server_event(server: Row, name: str, now_us: int) -> Row:
-    """What Ceilometer makes of Nova's word. Pure."""
-    flavor = server["flavor"]
-    texts = {
-        "tenant_id": server["project_id"],
-        "project_id": server["project_id"],
-        "user_id": server["user_id"],
-        "instance_id": server["id"],
-        "resource_id": server["id"],
-        "display_name": server["name"],
-        "instance_flavor_id": server["flavor_id"],
-        "instance_type": flavor["name"],
-        "state": server["vm_state"],
-    }
-    numbers = {
-        "vcpus": flavor["vcpus"],
-        "memory_mb": flavor["ram_mb"],
-        "root_gb": flavor["disk_gb"],
-    }
-    traits = [[key, TEXT, value] for key, value in texts.items()]
-    traits += [[key, INTEGER, value] for key, value in numbers.items()]
-    event: Row = {"message_id": name, "event_type": SERVER_CHANGED, "traits": traits}
-    return event | {"generated": time_text(now_us)}
 
 
 async def occurred(

@@ -10,7 +10,7 @@ import sqlalchemy as sa
 from core import rows
 from core.api.context import RequestContext
 from core.callbacks import Event
-from core.database import Connection, changed
+from core.database import Connection, changed, happened
 from core.rows import Row
 from networkd import floating, hosts, networks, ports
 from networkd.api.resource import (
@@ -165,6 +165,7 @@ class FloatingIps(Resource):
         }
         await rows.insert(db, self.table, row)
         changed(db, "floating_ip", row["id"])
+        happened(db, "floating_ip", "create", row)
         await rows.update(db, ports.TABLE, held["id"], {"device_id": row["id"]})
         await ports.tell(db, self.service, Event.AFTER_UPDATE, inside.port_id)
         return str(row["id"])

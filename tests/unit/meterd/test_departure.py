@@ -75,7 +75,7 @@ def test_what_its_users_brought_goes_and_all_else_stays(own: MeterSite) -> None:
     given = {"id": OTHER, "metrics": {"load": {"archive_policy_name": "load"}}}
     assert own.metric("POST", "/v1/resource/generic", given, who="other").status == 201
     before = counts(own)
-    assert before["meter_usage"] and before["points"] > 1
+    assert min(before["meter_usage"], before["points"] - 1) > 0
     for number in range(12):
         own.make_alarm(on_metrics(name=str(number)))
     quota = {"project_id": DEMO, "quotas": [{"resource": "alarms", "limit": 20}]}

@@ -1,0 +1,104 @@
+"""Which events there are, under the names and with the traits that Ceilometer gives those of Nova, Cinder, Glance and Neutron. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from fnmatch import fnmatchcase
+from typing import Any, NamedTuple
+
+from core.rows import Row
+
+TRAIT = "traits."
+TEXT, INTEGER = 1, 2  # types of traits
+FIELDS = frozenset({"message_id", "event_type", "generated"})  # beside traits
+CHANGED = "changed"  # what happens to a server whenever it comes into another state
+
+
+class Kind(NamedTuple):
+    """Events of a kind of thing, by what its service says has happened; and traits, by where they stand in its row (`flavor.name`)."""
+
+    types: Mapping[str, str]
+    traits: Mapping[str, str]
+
+
+def _traits(owner: str = "project_id", **own: str) -> dict[str, str]:
+    return {"tenant_id": owner, "project_id": owner, "resource_id": "id", **own}
+
+
+def _ends(prefix: str, *same: str, **other: str) -> dict[str, str]:
+    names = {name: name for name in same} | other
+    return {what: f"{prefix}.{name}.end" for what, name in names.items()}
+
+
+_SERVER = "compute.instance"
+_STORED = {"user_id": "user_id", "display_name": "name", "status": "status", "size": "size"}
+KINDS: Mapping[str, Kind] = {
+    "server": Kind(
+        {
+            CHANGED: f"{_SERVER}.update",
+            **_ends(_SERVER, "create", "delete", "reboot", "rebuild", "resize", "pause", "unpause"),
+            **_ends(_SERVER, "suspend", "resume", "rescue", "unrescue", "shelve", "unshelve"),
+            **_ends(_SERVER, start="power_on", stop="power_off", createImage="snapshot"),
+            **_ends(_SERVER, migrate="resize", evacuate="rebuild"),
+            **_ends(f"{_SERVER}.resize", confirmResize="confirm", revertResize="revert"),
+            **{f"{what}_volume": f"{_SERVER}.volume.{what}" for what in ("attach", "detach")},
+            **{
+                f"{what} failed": f"{_SERVER}.{what}.error"
+                for what in ("create", "rebuild", "resize")
+            },
+        },
+        _traits(
+            user_id="user_id",
+            instance_id="id",
+            display_name="name",
+            instance_flavor_id="flavor_id",
+            instance_type="flavor.name",
+            state="vm_state",
+            vcpus="flavor.vcpus",
+            memory_mb="flavor.ram_mb",
+            root_gb="flavor.disk_gb",
+        ),
+    ),
+    "volume": Kind(
+        _ends("volume", "create", "delete", extend="resize"),
+        _traits(**_STORED, type="volume_type_id"),
+    ),
+    "snapshot": Kind(
+        _ends("snapshot", "create", "delete"), _traits(**_STORED, volume_id="volume_id")
+    ),
+    "image": Kind(
+        {"create": "image.create", "activate": "image.activate", "delete": "image.delete"},
+        _traits("owner", name="name", status="status", size="size"),
+    ),
+    "floating_ip": Kind(_ends("floatingip", "create", "delete"), _traits()),
+}
+
+
+def traits_of(kind: Kind, row: Row) -> list[list[Any]]:
+    """Name, type and value of those that a thing has."""
+    found = []
+    for name, place in kind.traits.items():
+        column, _, within = place.partition(".")
+        value = row[column][within] if within else row[column]
+        if value is not None:
+            found.append([name, INTEGER if isinstance(value, int) else TEXT, value])
+    return found
+
+
+def kinds_of(pattern: str) -> list[Kind]:
+    """Things that have events of such a type."""
+    return [
+        kind
+        for kind in KINDS.values()
+        if any(fnmatchcase(name, pattern) for name in kind.types.values())
+    ]
+
+
+def why_never(rule: Row) -> str:
+    """Why no event can ever be one that a rule waits for; nothing when one can."""
+    kinds, never = kinds_of(rule["event_type"]), "This alarm can never be raised: "
+    if not kinds:
+        return f"{never}this cloud has no events of the type {rule['event_type']}"
+    asked = {condition["field"] for condition in rule["query"]} - FIELDS
+    lacking = min((asked - {TRAIT + name for name in kind.traits} for kind in kinds), key=len)
+    return f"{never}its events have no {', '.join(sorted(lacking))}" if lacking else ""
