@@ -98,6 +98,8 @@ def _happened(row: dict[str, Any]) -> str:
     told = msgspec.json.decode(detail) if isinstance(detail, str) and detail else detail
     if row["type"] == "creation":
         return "made"
+    if row["type"] == "action failed":
+        return f"{told['action']} was not told: {told['reason']}"
     if isinstance(told, dict) and "state" in told:
         reason = str(told.get("transition_reason") or "")
         return f"{WORDS.get(str(told['state']), told['state'])}: {reason}".rstrip(": ")

@@ -8,7 +8,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
 
-from core.addresses import Network
 from core.api.app import uuid_text
 from core.api.context import RequestContext
 from core.api.local import LocalApps
@@ -34,14 +33,6 @@ AccountOf = Callable[[str], Awaitable[Account]]  # of a project; raises Unavaila
 
 
 @dataclass(frozen=True)
-class Webhooks:
-    """Where alarms may tell of themselves: networks that are not public, and ports beside those of the web."""
-
-    allow: tuple[Network, ...] = ()
-    ports: tuple[int, ...] = (8000, 8080, 8443)
-
-
-@dataclass(frozen=True)
 class Service:
     """One telemetry service."""
 
@@ -53,7 +44,6 @@ class Service:
     measures: Measures
     apps: LocalApps  # the other services, asked as a client asks them
     roles_of: RolesOf  # none for who may change nothing in a project any more
-    webhooks: Webhooks = Webhooks()
     node: str = "localhost"
     choices: Path | None = None  # where operators say what is measured; None: nowhere
     account_of: AccountOf | None = None  # None: there is no object store to be asked

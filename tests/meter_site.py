@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ipaddress
 from pathlib import Path
 from typing import Any
 
@@ -18,13 +17,14 @@ from meterd.alarms import app as alarms
 from meterd.alarms import events
 from meterd.alarms.evaluator import Evaluator
 from meterd.alarms.rules import RULES as ALARM_RULES
+from meterd.collection.settings import FILE
 from meterd.local_measures import LocalMeasures
 from meterd.metrics import app as metrics
 from meterd.metrics import rules as metric_rules
 from meterd.points import MemoryPoints
 from meterd.prometheus import app as prometheus
 from meterd.prometheus.rules import RULES as SERIES_RULES
-from meterd.service import Account, Service, Webhooks
+from meterd.service import Account, Service
 from meterd.tables import alarm
 from tests.compute_site import PROJECTS, NearLink
 from tests.identity_site import Reply
@@ -56,10 +56,10 @@ class MeterSite(StackSite):
             LocalMeasures(self.points),
             self.service.apps,
             self.roles_of,
-            Webhooks((ipaddress.ip_network("127.0.0.1/32"),)),
             choices=directory / "policy",
             account_of=self._account_of,
         )
+        self.choose()
         self.run(metrics.prepare(self.meterd))
         events.subscribe(self.meterd)
         self.record = Record(self.meterd)
@@ -74,6 +74,11 @@ class MeterSite(StackSite):
     async def _account_of(self, project_id: str) -> Account:
         """The demo project alone keeps objects."""
         return Account(1, 2, 3) if project_id == PROJECTS["demo"] else Account(0, 0, 0)
+
+    def choose(self, written: str = "webhooks: {allow: [127.0.0.1/32]}") -> None:
+        """Write the operator's file."""
+        (self.directory / "policy").mkdir(exist_ok=True)
+        (self.directory / "policy" / FILE).write_text(written)
 
     def add_projects(self) -> None:
         """Have Identity know the projects, each in a domain of its own."""
@@ -137,6 +142,7 @@ class MeterSite(StackSite):
     def clear(self) -> None:
         """Delete all stacks and alarms; hosts are heard of again, whatever time a test has let pass."""
         super().clear()
+        self.choose()
         for name in self.agents:
             self.report(name)
 

@@ -13,6 +13,7 @@ from core import rows
 from core.api.fault import Fault
 from core.database import Connection
 from core.rows import Row
+from core.service_identity import SERVICE
 from meterd.alarms.action import shown as shown_action
 from meterd.alarms.definition import ACTIONS, EVENT
 from meterd.alarms.event_types import why_never
@@ -24,6 +25,7 @@ HISTORY_MAX = 1000  # changes of one alarm; the oldest go
 HISTORY_CHARS_MAX = 256 << 10  # of their details, whenever a definition is added
 ALARMS_MAX = 1000  # of a project that has no quota of its own
 CREATION, RULE_CHANGE, TRANSITION = "creation", "rule change", "state transition"
+ACTION_FAILED = "action failed"
 NOT_EVALUATED, BY_HAND = "Not evaluated yet", "Manually set via API"
 EPOCH = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - Aodh's times have no zone
 
@@ -33,6 +35,9 @@ class Asker(NamedTuple):
 
     project_id: str
     user_id: str
+
+
+ITSELF = Asker(SERVICE.project_id, SERVICE.user_id)
 
 
 def time_text(time_us: int | None) -> str | None:
@@ -101,6 +106,17 @@ async def record(
         sizes = sa.select(CHANGES.c.number, newer.label("chars")).where(own).subquery()
         old = sa.select(sizes.c.number).where(sizes.c.chars > HISTORY_CHARS_MAX)
         await rows.delete(db, CHANGES, own, CHANGES.c.number.in_(old))
+
+
+async def record_failure(db: Connection, service: Service, name: str, url: str, why: str) -> None:
+    """Write down that an address has not heard of an alarm: once, until something else happens to it."""
+    row, detail = await rows.by_id(db, TABLE, name), {"action": url, "reason": why}
+    own = CHANGES.c.alarm_id == name
+    other = sa.select(sa.func.max(CHANGES.c.number)).where(own, CHANGES.c.type != ACTION_FAILED)
+    since = CHANGES.c.number > ((await db.execute(other)).scalar() or 0)
+    same = CHANGES.c.detail == json.dumps(detail)
+    if row is not None and not await rows.count(db, CHANGES, own, since, same):
+        await record(db, service, row, ACTION_FAILED, detail, ITSELF)
 
 
 async def create(db: Connection, service: Service, given: Row, by: Asker) -> Row:

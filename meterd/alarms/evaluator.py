@@ -19,9 +19,8 @@ from core import rows
 from core.database import Connection
 from core.errors import Unavailable
 from core.rows import Row
-from core.service_identity import SERVICE
 from meterd.alarms import alarms, window
-from meterd.alarms.alarms import TABLE, TRANSITION, Asker
+from meterd.alarms.alarms import ITSELF, TABLE, TRANSITION
 from meterd.alarms.definition import UNKNOWN
 from meterd.alarms.evaluation import Decision, Statistics, decide
 from meterd.alarms.notice import announce
@@ -36,7 +35,6 @@ AT_ONCE = 100  # taken in one transaction
 SIDE_BY_SIDE = 4  # projects
 LOOK_S = 20.0  # after which nothing more is begun: what is left is due still
 REASON_CHARS_MAX = 4000
-ITSELF = Asker(SERVICE.project_id, SERVICE.user_id)
 
 
 class Questions:

@@ -1,7 +1,7 @@
 """Says that an alarm's state has changed: at least once to each address, in order, and of one alarm one thing after the other.
 
 What is to be said is a job that is written with the change of state, so neither is without the other. Who cannot be reached is asked again for ten
-minutes. Nothing of an answer is kept but its status.
+minutes. Nothing of an answer is kept but its status. Who has not heard it in the end stands in the alarm's history.
 """
 
 from __future__ import annotations
@@ -20,8 +20,9 @@ from core.jobs.queue import Job, JobQueue, Requester
 from core.jobs.worker import Finish, JobHandler
 from core.outside import Outside
 from core.rows import Row
-from meterd.alarms import action
+from meterd.alarms import action, alarms
 from meterd.alarms.evaluation import Decision
+from meterd.collection.settings import file_in
 from meterd.service import Service
 from meterd.tables.alarm import work
 
@@ -30,6 +31,8 @@ log = logging.getLogger("ringstack.alarms")
 KIND = "alarm.notify"
 DEADLINE_S = 600
 TIMEOUT_S = 20.0
+# not which address it has: names within the operator's networks are none of a tenant's business
+NOT_ALLOWED = "its host has an address that is not public, or a port that is not allowed"
 JOBS = JobQueue(work, alone=(KIND,))
 
 
@@ -61,10 +64,12 @@ async def notify(service: Service, row: Row) -> Finish:
     left, told = list(row["parameters"]["urls"]), row["parameters"]["told"]
     failures = []
     for url in tuple(left):
+        why = ""
         try:
             await _tell(service, row, url, told)
         except Refused as error:  # it would be no other the next time
             log.warning("alarm %s: an action is refused: %s", row["subject_id"], error.message)
+            why = NOT_ALLOWED if error.code == "BadUrl" else error.message
         except RingstackError as error:
             failures.append(error.message)
             continue
@@ -72,6 +77,8 @@ async def notify(service: Service, row: Row) -> Finish:
         async with service.database.write() as db:
             parameters = {"parameters": {"urls": left, "told": told}}
             await rows.update(db, work, row["id"], parameters)
+            if why:
+                await alarms.record_failure(db, service, row["subject_id"], url, why)
     if failures:
         raise Unavailable("NotHeard", "; ".join(failures)[:1000])
     return nothing
@@ -83,8 +90,12 @@ async def nothing(db: Connection) -> None:
 
 
 async def _given_up(service: Service, db: Connection, row: Row, reason: str) -> None:
-    """The worker has said so in the log."""
-    del service, db, row, reason
+    """Tell the owner who has not heard it. The worker has said more in the log."""
+    del reason
+    why = f"it was not reached, or did not take it, for {DEADLINE_S // 60} minutes"
+    now = await rows.by_id(db, work, row["id"])
+    for url in now["parameters"]["urls"] if now else ():
+        await alarms.record_failure(db, service, row["subject_id"], url, why)
 
 
 async def _tell(service: Service, row: Row, url: str, told: Any) -> None:
@@ -138,7 +149,7 @@ async def post(service: Service, url: str, told: Any, request_id: str) -> int:
         f"x-openstack-request-id: {request_id}",
         "Connection: close",
     ]
-    webhooks = service.webhooks
+    webhooks = file_in(service.choices).now().webhooks
     reader, writer = await Outside(webhooks.allow, webhooks.ports).connect(where)
     try:
         writer.write(("\r\n".join(lines) + "\r\n\r\n").encode("ascii") + body)

@@ -1,17 +1,20 @@
-"""What operators choose: which meters, how often, and how long it is kept, in `DATA/policy/metering.yaml`.
+"""What operators choose: which meters, how often, how long it is kept, and whom alarms may tell, in `DATA/policy/metering.yaml`.
 
 What the file does not say stands in `DEFAULTS`. It is read again when it changes; one with a mistake changes nothing, and the error names the line.
 """
 
 from __future__ import annotations
 
+import ipaddress
 import logging
 from collections.abc import Mapping
+from functools import cache
 from pathlib import Path
 from typing import Any, NamedTuple
 
 import yaml
 
+from core.addresses import Network
 from core.errors import Refused
 from core.metering import Settings as HostSettings
 from core.rows import Row
@@ -19,7 +22,7 @@ from meterd.collection import yaml_lines
 from meterd.collection.meters import LEVELS, OF_SERVERS, UNITS, names_of
 from meterd.metrics import archive_policy
 from meterd.metrics.archive_policies import SPANS
-from meterd.metrics.checks import Check, fields, listed, mapping, span, text
+from meterd.metrics.checks import Check, fields, listed, mapping, span, text, whole
 from meterd.metrics.checks import Path as Place
 from meterd.metrics.fault import InputFault, wrong_value
 from meterd.metrics.times import SECOND_NS
@@ -50,7 +53,17 @@ batches:
   timespan: 400 days    # for which what nodes have signed can be verified
 usage:
   timespan: 1100 days   # for which it is known who had what
+webhooks:               # of alarms: they reach what is public on the Internet, at the ports 80 and 443
+  allow: []             # and these networks (10.1.0.0/16), at any port
+  ports: [8000, 8080, 8443]
 """
+
+
+class Webhooks(NamedTuple):
+    """Where alarms may tell of themselves: networks that are not public, and ports beside those of the web."""
+
+    allow: tuple[Network, ...]
+    ports: tuple[int, ...]
 
 
 class Settings(NamedTuple):
@@ -62,6 +75,7 @@ class Settings(NamedTuple):
     other_policies: Mapping[str, str]
     batches_s: int
     usage_s: int
+    webhooks: Webhooks
 
     def policy_of(self, meter: str) -> str:
         """The archive policy of a new metric."""
@@ -124,6 +138,13 @@ def _meter(value: Any, place: Place) -> str:
     return str(value)
 
 
+def _network(value: Any, place: Place) -> Network:
+    try:
+        return ipaddress.ip_network(text(64, 1)(value, place))
+    except ValueError as error:
+        raise InputFault(str(error), place) from None
+
+
 CHECK = fields(
     {
         "servers": fields({"interval": _interval, "meters": _meters_of(OF_SERVERS)}),
@@ -132,6 +153,7 @@ CHECK = fields(
         "other_policies": mapping(_meter, text(255, 1), len(UNITS)),
         "batches": fields({"timespan": _seconds}),
         "usage": fields({"timespan": _seconds}),
+        "webhooks": fields({"allow": listed(_network), "ports": listed(whole(1, 65_535))}),
     }
 )
 
@@ -140,7 +162,7 @@ def read(written: str) -> Settings:
     """The settings in a text; the defaults where it says nothing. Raises Refused, whose message names the line."""
     found, given = yaml_lines.read(DEFAULTS, CHECK), yaml_lines.read(written, CHECK)
     for name, value in given.items():
-        is_part = name in {"servers", "levels", "batches", "usage"}
+        is_part = name in {"servers", "levels", "batches", "usage", "webhooks"}
         found[name] = found[name] | value if is_part else value
     servers, levels = (
         HostSettings(found[name]["interval"], found[name]["meters"])
@@ -153,6 +175,7 @@ def read(written: str) -> Settings:
         found["other_policies"],
         found["batches"]["timespan"],
         found["usage"]["timespan"],
+        Webhooks(tuple(found["webhooks"]["allow"]), tuple(found["webhooks"]["ports"])),
     )
 
 
@@ -200,6 +223,12 @@ class SettingsFile:
         return self._settings
 
 
+@cache
+def file_in(directory: Path | None) -> SettingsFile:
+    """The same for all who have no place to keep it."""
+    return SettingsFile(directory)
+
+
 def shown(settings: Settings) -> str:
     """Settings as the file has them."""
 
@@ -224,6 +253,10 @@ def shown(settings: Settings) -> str:
         "other_policies": dict(settings.other_policies),
         "batches": {"timespan": f"{settings.batches_s} s"},
         "usage": {"timespan": f"{settings.usage_s} s"},
+        "webhooks": {
+            "allow": [str(one) for one in settings.webhooks.allow],
+            "ports": list(settings.webhooks.ports),
+        },
     }
     written: str = yaml.safe_dump(told, sort_keys=False, width=100)
     return written

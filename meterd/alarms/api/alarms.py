@@ -28,6 +28,7 @@ from meterd.alarms.query import (
     sorts,
 )
 from meterd.alarms.statistics import check_rule
+from meterd.collection.settings import file_in
 from meterd.service import Service
 
 TOP = "/v2/alarms"
@@ -114,7 +115,7 @@ class Alarms:
     async def _defined(self, call: Call) -> Row:
         """What a body says, with addresses that can be told. Raises Fault."""
         check_rights(call)
-        given, webhooks = alarm(call.body), self._service.webhooks
+        given, webhooks = alarm(call.body), file_in(self._service.choices).now().webhooks
         for urls in given["actions"].values():
             for url in urls:
                 is_admin = limited(call) is None

@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import json
 import logging
 from collections.abc import Iterator
 from typing import Any
 
 import pytest
 
+from core.api.fault import Fault
+from meterd.alarms.notice import NOT_ALLOWED
 from tests.alarm_definitions import on_metrics
 from tests.compute_below import IMAGE, NETWORK
 from tests.compute_site import PROJECTS
@@ -25,6 +28,12 @@ def webhook(site: MeterSite) -> Iterator[Webhook]:
     made = Webhook(site.loop)
     yield made
     made.close()
+
+
+def failures(site: MeterSite, made: dict[str, Any]) -> list[Any]:
+    """What the history of an alarm says of actions that failed."""
+    history = site.alarming("GET", f"/v2/alarms/{made['alarm_id']}/history").body
+    return [json.loads(one["detail"]) for one in history if one["type"] == "action failed"]
 
 
 def test_a_webhook_hears_of_a_change(
@@ -76,7 +85,7 @@ def test_what_cannot_be_said_is_given_up_in_the_end(
     site: MeterSite, metrics: MetricAnswers, webhook: Webhook
 ) -> None:
     """A state that goes on is not announced again and again meanwhile."""
-    site.make_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
+    made = site.make_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
     metrics.values, webhook.statuses = HIGH, [503] * 100
     for _ in range(5):
         site.look_at_alarms()
@@ -84,6 +93,7 @@ def test_what_cannot_be_said_is_given_up_in_the_end(
     for _ in range(10):
         site.look_at_alarms()
     assert webhook.told[-1][1]["previous"] == "alarm"
+    assert [one["action"] for one in failures(site, made)] == [webhook.url]
 
 
 def test_changes_are_told_in_their_order(
@@ -104,11 +114,12 @@ def test_nobody_is_redirected_into_the_cloud(
     site: MeterSite, metrics: MetricAnswers, webhook: Webhook
 ) -> None:
     """A redirect is an answer like any other: it is not followed, and not asked for again."""
-    site.make_alarm(on_metrics(alarm_actions=[webhook.url]))
+    made = site.make_alarm(on_metrics(alarm_actions=[webhook.url]))
     metrics.values, webhook.statuses = HIGH, [302]
     site.look_at_alarms()
     site.look_at_alarms()
     assert len(webhook.told) == 1
+    assert failures(site, made) == [{"action": webhook.url, "reason": "the answer is 302"}]
 
 
 def test_a_name_that_leads_inside_is_not_asked(
@@ -123,12 +134,44 @@ def test_a_name_that_leads_inside_is_not_asked(
         del host
         return [(2, 1, 6, "", ("10.0.0.1", port))]
 
-    site.make_alarm(on_metrics(alarm_actions=["http://no.where/"]))
+    made = site.make_alarm(on_metrics(alarm_actions=["http://no.where/"]))
     monkeypatch.setattr(site.loop, "getaddrinfo", getaddrinfo, raising=False)
     metrics.values = HIGH
     with caplog.at_level(logging.WARNING):
         site.look_at_alarms()
     assert "10.0.0.1 is not public" in caplog.text
+    assert failures(site, made) == [{"action": "http://no.where/", "reason": NOT_ALLOWED}]
+
+
+def test_operators_allow_networks_while_the_cloud_runs(
+    site: MeterSite, metrics: MetricAnswers, webhook: Webhook
+) -> None:
+    """And forbid them again, which the owner of an alarm that repeats is told once."""
+    given = on_metrics(alarm_actions=[webhook.url], repeat_actions=True)
+    site.choose("")
+    assert site.alarming("POST", "/v2/alarms", given).status == 400
+    site.choose("webhooks: {allow: [127.0.0.0/8]}")
+    made = site.make_alarm(given)
+    metrics.values = HIGH
+    site.look_at_alarms()
+    assert (len(webhook.told), failures(site, made)) == (1, [])
+    site.choose("webhooks: {allow: [10.0.0.0/8]}")
+    for _ in range(3):
+        site.look_at_alarms()
+    assert (len(webhook.told), len(failures(site, made))) == (1, 1)
+
+
+def test_an_alarm_that_was_blind_says_so_and_tells_anew(
+    site: MeterSite, metrics: MetricAnswers, webhook: Webhook
+) -> None:
+    """Each change once, however long the numbers are away: nobody knows what was in between."""
+    urls = [webhook.url]
+    site.make_alarm(on_metrics(alarm_actions=urls, insufficient_data_actions=urls))
+    metrics.values = HIGH
+    for failure in (None, Fault(503, "Away."), Fault(503, "Still away."), None, None):
+        metrics.failure = failure
+        site.look_at_alarms()
+    assert [told["current"] for _, told in webhook.told] == ["alarm", "insufficient data", "alarm"]
 
 
 def test_a_line_is_written_for_administrators(

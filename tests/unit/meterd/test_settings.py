@@ -11,7 +11,9 @@ from meterd.collection.settings import FILE, SettingsFile, read, shown
 
 
 def test_what_is_printed_can_be_read_back() -> None:
-    settings = read("servers: {meters: [cpu]}\nother_policies: {cpu: low}")
+    settings = read(
+        "servers: {meters: [cpu]}\nother_policies: {cpu: low}\nwebhooks: {allow: [10.0.0.0/8]}"
+    )
     assert read(shown(settings)) == settings
     assert settings.servers.meters == ("cpu",)
     assert (settings.policy_of("cpu"), settings.policy_of("vcpus")) == ("low", "metering")
@@ -23,6 +25,7 @@ def test_what_is_printed_can_be_read_back() -> None:
         ("servers:\n  interval: 5", "line 2: servers.interval: an interval has 10 to 3600"),
         ("levels:\n  meters:\n    - cpu", "line 3: levels.meters.0: there is no meter 'cpu' here"),
         ("\nmeters: all", "line 2: meters: extra keys not allowed"),
+        ("webhooks: {allow: [10.0.0.1/8]}", "line 1: webhooks.allow.0: 10.0.0.1/8 has host bits"),
         ("a: 1\nb: [", "line 2: "),
         ("servers: {interval: 2026-13-01}", "a value cannot be read: month must be in"),
         ("archive_policy:\n  definition: []", "line 1: archive_policy.aggregation_methods: requ"),
