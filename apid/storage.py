@@ -4,12 +4,26 @@ from __future__ import annotations
 
 from core.env import Env
 from core.installation import Installation
-from meterd.service import Account
+from meterd.service import BUCKETS_MAX, Account
 from proxy.access.principal import ACCOUNT_PREFIX
 from proxy.connect import connect
+from proxy.store.port import Store
+from proxy.store.record import ListQuery
 from proxy.store.verbs import ClusterStore
 from volume.library import volumes_on
 from volume.port import Volumes
+
+
+async def account_in(store: Store, project_id: str) -> Account:
+    """What a project keeps in a store; mostly one listing tells it all. Raises Unavailable."""
+    account = ACCOUNT_PREFIX + project_id
+    page = await store.list_containers(account, ListQuery(limit=BUCKETS_MAX))
+    buckets = {name: (one.object_count, one.bytes_used) for name, one in page.rows if one}
+    if page.truncated:
+        found = await store.get_account(account)
+        return Account(found.container_count, found.object_count, found.bytes_used, buckets)
+    objects, size = (sum(one[at] for one in buckets.values()) for at in (0, 1))
+    return Account(len(buckets), objects, size, buckets)
 
 
 class Storage:
@@ -26,8 +40,7 @@ class Storage:
 
     async def account_of(self, project_id: str) -> Account:
         """What a project keeps as objects. Raises Unavailable."""
-        found = await self._store.get_account(ACCOUNT_PREFIX + project_id)
-        return Account(found.container_count, found.object_count, found.bytes_used)
+        return await account_in(self._store, project_id)
 
     def close(self) -> None:
         """Let go of the links."""

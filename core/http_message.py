@@ -39,7 +39,16 @@ class BodyTruncated(Refused):
 class Body:
     """The request body as a stream of chunks with back-pressure. One reader."""
 
-    __slots__ = ("_chunks", "_connection", "_error", "_waiter", "buffered", "complete", "length")
+    __slots__ = (
+        "_chunks",
+        "_connection",
+        "_error",
+        "_waiter",
+        "buffered",
+        "complete",
+        "length",
+        "taken",
+    )
 
     def __init__(self, connection: Flow | None, length: int | None) -> None:
         self._connection = connection
@@ -47,6 +56,7 @@ class Body:
         self._waiter: asyncio.Future[None] | None = None
         self._error: BodyTruncated | None = None
         self.buffered = 0
+        self.taken = 0  # bytes that the reader has got
         self.complete = False
         self.length = length  # Content-Length in bytes, or None when chunked
 
@@ -69,6 +79,7 @@ class Body:
                 self._waiter = None
         chunk = self._chunks.popleft()
         self.buffered -= len(chunk)
+        self.taken += len(chunk)
         if self._connection is not None and self.buffered < limits.BODY_BUFFER_LOW_BYTES:
             self._connection.resume_input()
         return chunk

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import NamedTuple
@@ -18,6 +18,7 @@ from core.service_identity import on_behalf
 from meterd.contract import Measures
 from meterd.searches import Searches
 
+BUCKETS_MAX = 1000  # of a project, that are measured one by one
 RolesOf = Callable[[Connection, str, str], Awaitable[frozenset[str]]]  # in a project, of a user
 
 
@@ -27,6 +28,7 @@ class Account(NamedTuple):
     containers: int
     objects: int
     bytes: int
+    buckets: Mapping[str, tuple[int, int]]  # objects and bytes of the first `BUCKETS_MAX`, by name
 
 
 AccountOf = Callable[[str], Awaitable[Account]]  # of a project; raises Unavailable

@@ -16,6 +16,7 @@ from core.log import AccessLog
 from core.metrics import Metrics
 from core.request_recorder import RequestRecorder
 from proxy.relay import service_of
+from proxy.traffic import Traffic
 
 SWIFT_PATHS = ("/v1", "/v1.0", "/auth", "/info", "/healthcheck")
 S3_BUCKETS = ("/auth", "/info", "/healthcheck")  # where Swift takes no POST
@@ -53,6 +54,7 @@ class Front:
         self._s3 = s3
         self._swift = swift
         self.relay: Dialect | None = None  # to IAM and STS
+        self.traffic = Traffic(env)
         self._recorder = RequestRecorder(env, metrics, access)
 
     async def handle(self, request: Request) -> Response:
@@ -64,7 +66,9 @@ class Front:
         name, dialect = ("swift", self._swift) if is_swift(request) else ("s3", self._s3)
         if self.relay is not None and (service := service_of(request)):
             name, dialect = service, self.relay
-        return await self._recorder.answer(name, dialect.handle, request)
+        response = await self._recorder.answer(name, dialect.handle, request)
+        self.traffic.count(request, response)
+        return response
 
 
 def is_swift(request: Request) -> bool:

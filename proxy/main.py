@@ -9,8 +9,9 @@ from __future__ import annotations
 import argparse
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 from core import process
 from core.forwarded import TrustedProxies
@@ -42,6 +43,7 @@ from proxy.swift.front import SwiftFront
 
 CONNECT_S = 3.0  # for devices that may be down; requests then go round them
 FLUSH_S = 2.0  # how long a stop may wait until replaced blobs are written down
+TELL_S = 1.0  # and for telemetry, which may be stopping as well
 IDENTITY_S = 10.0  # it starts beside us; without it no token is taken
 KEYS_S = 50.0  # `up` makes them, or another process is just at it
 
@@ -80,7 +82,8 @@ async def serve(data: Path, number: int) -> None:
         config.listen, config.object_port, listener=process.inherited_listener()
     )
     metrics_port = await process.serve_metrics(metrics)
-    tasks = []
+    path = f"/metric/host/{quote(config.node, safe='')}/traffic"
+    tasks = [asyncio.create_task(front.traffic.tell_for_ever(partial(api.call, "POST", path)))]
     if number == 0:
         tasks.append(asyncio.create_task(expirer.run_for_ever(cluster, store)))
     process.report_ready({"http": port, "metrics": metrics_port})
@@ -88,7 +91,8 @@ async def serve(data: Path, number: int) -> None:
     for task in tasks:
         task.cancel()
     await server.stop()
-    await store.reaper.flush(FLUSH_S)
+    last = front.traffic.tell(partial(api.call, "POST", path, timeout_s=TELL_S))
+    await asyncio.gather(store.reaper.flush(FLUSH_S), last)
     access.flush()
     identity.close()
     api.close()

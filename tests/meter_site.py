@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
+from apid.storage import account_in
 from authd.tables import project
 from computed.agent.meters import LinkedMeterApi, Meters
 from computed.agent.outbox import Outbox
@@ -24,10 +26,12 @@ from meterd.metrics import rules as metric_rules
 from meterd.points import MemoryPoints
 from meterd.prometheus import app as prometheus
 from meterd.prometheus.rules import RULES as SERIES_RULES
-from meterd.service import Account, Service
+from meterd.service import Service
 from meterd.tables import alarm
 from tests.compute_site import PROJECTS, NearLink
 from tests.identity_site import Reply
+from tests.local_cluster import POLICIES
+from tests.model.memory_store import MemoryStore
 from tests.stack_site import StackSite
 
 KEY = Ed25519PrivateKey.from_private_bytes(b"k" * 32)
@@ -47,6 +51,7 @@ class MeterSite(StackSite):
     def __init__(self, directory: Path) -> None:
         super().__init__(directory)
         self.points = MemoryPoints()
+        self.objects = MemoryStore(self.env.wall_us, POLICIES)
         self.meterd = Service(
             self.env,
             self.database,
@@ -57,7 +62,7 @@ class MeterSite(StackSite):
             self.service.apps,
             self.roles_of,
             choices=directory / "policy",
-            account_of=self._account_of,
+            account_of=partial(account_in, self.objects),
         )
         self.choose()
         self.run(metrics.prepare(self.meterd))
@@ -70,10 +75,6 @@ class MeterSite(StackSite):
             self.service.apps.add(app)
         self.notices = events.worker_of(self.meterd)
         self.meters: dict[str, Meters] = {}
-
-    async def _account_of(self, project_id: str) -> Account:
-        """The demo project alone keeps objects."""
-        return Account(1, 2, 3) if project_id == PROJECTS["demo"] else Account(0, 0, 0)
 
     def choose(self, written: str = "webhooks: {allow: [127.0.0.1/32]}") -> None:
         """Write the operator's file."""

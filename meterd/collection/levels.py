@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 
 import sqlalchemy as sa
 
@@ -31,9 +31,10 @@ from meterd.collection.register import OURS, RESOURCES, Measured, Register, Thin
 from meterd.collection.servers import TYPES, name_of, parts_of
 from meterd.collection.settings import SettingsFile
 from meterd.metrics import metrics
+from meterd.metrics.resource_id import CHARS_MAX
 from meterd.metrics.resources import CURRENT
 from meterd.prometheus import series
-from meterd.service import Service
+from meterd.service import Account, Service
 from networkd.tables.router import floatingip
 
 log = logging.getLogger("ringstack.metering")
@@ -43,7 +44,12 @@ SWEEP_EVERY_S = 86_400
 AT_ONCE = 500
 ACCOUNTS_AT_ONCE = 4
 NOBODYS = SERVICE.project_id  # disks that belong to a server: its flavor says how large
+ACCOUNT = "swift_account"  # the type of buckets, too
 Level = tuple[Thing, Mapping[str, float]]
+LASTING = (CURRENT, OURS, RESOURCES.c.ended_us.is_(None))
+IS_BUCKET = (RESOURCES.c.type == ACCOUNT) & (
+    RESOURCES.c.original_resource_id != RESOURCES.c.project_id
+)
 
 
 def _volume(row: Row) -> Level:
@@ -73,6 +79,30 @@ def _image(row: Row) -> Level:
 def _address(row: Row) -> Level:
     thing = Thing("network", row["id"], row["project_id"], None, row["created_us"], {})
     return thing, {"ip.floating": 1}
+
+
+def account_thing(project_id: str, now_us: int) -> Thing:
+    """The objects of a project. Pure."""
+    return Thing(ACCOUNT, project_id, project_id, None, now_us, {})
+
+
+def bucket_things(project_id: str, names: Iterable[str], now_us: int) -> dict[str, Thing]:
+    """Buckets by their names; those of resources are `PROJECT_BUCKET`, as Ceilometer's. Pure."""
+    every = ((name, f"{project_id}_{name}") for name in names if {"/", "\0"}.isdisjoint(name))
+    account = account_thing(project_id, now_us)
+    return {name: account._replace(name=own) for name, own in every if len(own) <= CHARS_MAX}
+
+
+def _objects(project_id: str, account: Account, now_us: int) -> Iterator[Level]:
+    values = {
+        "storage.objects": account.objects,
+        "storage.objects.size": account.bytes,
+        "storage.objects.containers": account.containers,
+    }
+    yield account_thing(project_id, now_us), values
+    for name, thing in bucket_things(project_id, account.buckets, now_us).items():
+        count, size = account.buckets[name]
+        yield thing, {"storage.containers.objects": count, "storage.containers.objects.size": size}
 
 
 async def in_rows(db: Connection) -> AsyncIterator[Level]:
@@ -117,10 +147,9 @@ async def gone(db: Connection, there: set[str], now_us: int) -> list[tuple[str, 
     """Resources of ours whose thing is not there any more, and since when; of servers and their parts that is known to the microsecond."""
     of = RESOURCES.c.attributes["instance_id"].as_string().label("of")
     names = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.type, of
-    mine = (CURRENT, OURS, RESOURCES.c.ended_us.is_(None))
     left = [
         row
-        for row in await rows.rows(db, sa.select(*names).where(*mine))
+        for row in await rows.rows(db, sa.select(*names).where(*LASTING, ~IS_BUCKET))
         if row["original_resource_id"] not in there
     ]
     server_of = {
@@ -134,6 +163,16 @@ async def gone(db: Connection, there: set[str], now_us: int) -> list[tuple[str, 
         some = await rows.among(db, servers.TABLE, "id", were[at : at + AT_ONCE])
         since |= {row["id"]: row["deleted_us"] for row in some if row["deleted_us"]}
     return [(row["id"], since.get(server_of.get(row["id"], ""), now_us)) for row in left]
+
+
+async def buckets_gone(db: Connection, there: set[str], unknown: set[str]) -> list[str]:
+    """Resources of buckets that are not there any more, but for the projects of which that is not known."""
+    names = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.project_id
+    return [
+        row["id"]
+        for row in await rows.rows(db, sa.select(*names).where(*LASTING, IS_BUCKET))
+        if row["original_resource_id"] not in there and row["project_id"] not in unknown
+    ]
 
 
 class Levels:
@@ -180,7 +219,11 @@ class Levels:
             projects = await self._projects(db)
             left = await gone(db, there | {row["id"] for row in projects}, now_us)
         await self._keep(found, taken_us)
-        await self._keep(await self._accounts(projects), taken_us)
+        kept, unknown = await self._accounts(projects)
+        await self._keep(kept, taken_us)
+        async with service.database.read() as db:
+            buckets = await buckets_gone(db, {thing.name for thing, _ in kept}, unknown)
+        left += [(name, now_us) for name in buckets]
         await self._register.end(left)
         while await self._register.forget():
             pass
@@ -202,13 +245,13 @@ class Levels:
         found = sa.select(table.c.id, table.c.name).where(sa.not_(table.c.is_domain))
         return await rows.rows(db, found)
 
-    async def _accounts(self, projects: Iterable[Row]) -> list[Level]:
-        """What projects keep as objects, of those that keep anything or have."""
+    async def _accounts(self, projects: Iterable[Row]) -> tuple[list[Level], set[str]]:
+        """What projects keep as objects, of those that keep anything or have; and those that could not be asked."""
         ask, found, now_us = self._service.account_of, list[Level](), self._service.now_us()
-        if ask is None or not any(
-            name.startswith("storage.") for name in self._settings.now().levels.meters
-        ):
-            return []
+        settings, unknown = self._settings.now(), set[str]()
+        meters = (*settings.levels.meters, *settings.traffic)
+        if ask is None or not any(name.startswith("storage.") for name in meters):
+            return found, unknown
         waiting = iter(projects)
 
         async def some() -> None:
@@ -217,17 +260,12 @@ class Levels:
                     account = await ask(row["id"])
                 except RingstackError as error:
                     log.warning("objects of project %s are not counted now: %s", row["id"], error)
+                    unknown.add(row["id"])
                     continue
-                thing = Thing("swift_account", row["id"], row["id"], None, now_us, {})
-                if account.containers or self._register.knows(thing):
-                    values = {
-                        "storage.objects": account.objects,
-                        "storage.objects.size": account.bytes,
-                        "storage.objects.containers": account.containers,
-                    }
-                    found.append((thing, values))
+                if account.containers or self._register.knows(account_thing(row["id"], now_us)):
+                    found.extend(_objects(row["id"], account, now_us))
 
         async with asyncio.TaskGroup() as group:
             for _ in range(ACCOUNTS_AT_ONCE):
                 group.create_task(some())
-        return found
+        return found, unknown

@@ -43,11 +43,23 @@ LEVELS: Mapping[str, Mapping[str, str]] = {
         "storage.objects": "object",
         "storage.objects.size": BYTES,
         "storage.objects.containers": "container",
+        "storage.containers.objects": "object",
+        "storage.containers.objects.size": BYTES,
     },
+}
+# requests, bytes in, bytes out. A bucket's have names of their own, so no sum has anything twice.
+OF_ACCOUNTS = (
+    "storage.api.request",
+    "storage.objects.incoming.bytes",
+    "storage.objects.outgoing.bytes",
+)
+OF_BUCKETS = tuple(name.replace("storage.", "storage.containers.") for name in OF_ACCOUNTS)
+TRAFFIC: Mapping[str, Mapping[str, str]] = {
+    "swift_account": dict(zip(OF_ACCOUNTS + OF_BUCKETS, (REQUESTS, BYTES, BYTES) * 2, strict=True))
 }
 UNITS: Mapping[str, str] = {
     name: unit
-    for several in (OF_SERVERS, LEVELS)
+    for several in (OF_SERVERS, LEVELS, TRAFFIC)
     for meters in several.values()
     for name, unit in meters.items()
 }

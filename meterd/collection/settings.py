@@ -19,7 +19,7 @@ from core.errors import Refused
 from core.metering import Settings as HostSettings
 from core.rows import Row
 from meterd.collection import yaml_lines
-from meterd.collection.meters import LEVELS, OF_SERVERS, UNITS, names_of
+from meterd.collection.meters import LEVELS, OF_SERVERS, TRAFFIC, UNITS, names_of
 from meterd.metrics import archive_policy
 from meterd.metrics.archive_policies import SPANS
 from meterd.metrics.checks import Check, fields, listed, mapping, span, text, whole
@@ -42,8 +42,10 @@ servers:                # asked of every host in one call for all guests
 levels:                 # volumes, snapshots, backups, images, floating addresses, objects
   interval: 5 minutes
   meters: all
+traffic:                # requests to the object store and their bytes, each minute
+  meters: all
 archive_policy:         # named `metering`: how long, how finely and by which methods all this is shown
-  aggregation_methods: [mean, min, max, last, "rate:mean"]
+  aggregation_methods: [mean, min, max, last, sum, "rate:mean"]
   definition:
     - {granularity: 1 minute, timespan: 30 days}
     - {granularity: 5 minutes, timespan: 90 days}
@@ -71,6 +73,7 @@ class Settings(NamedTuple):
 
     servers: HostSettings
     levels: HostSettings
+    traffic: tuple[str, ...]  # meters
     policy: Row  # columns of the archive policy but its name
     other_policies: Mapping[str, str]
     batches_s: int
@@ -149,6 +152,7 @@ CHECK = fields(
     {
         "servers": fields({"interval": _interval, "meters": _meters_of(OF_SERVERS)}),
         "levels": fields({"interval": _interval, "meters": _meters_of(LEVELS)}),
+        "traffic": fields({"meters": _meters_of(TRAFFIC)}),
         "archive_policy": _policy,
         "other_policies": mapping(_meter, text(255, 1), len(UNITS)),
         "batches": fields({"timespan": _seconds}),
@@ -162,7 +166,7 @@ def read(written: str) -> Settings:
     """The settings in a text; the defaults where it says nothing. Raises Refused, whose message names the line."""
     found, given = yaml_lines.read(DEFAULTS, CHECK), yaml_lines.read(written, CHECK)
     for name, value in given.items():
-        is_part = name in {"servers", "levels", "batches", "usage", "webhooks"}
+        is_part = name in {"servers", "levels", "traffic", "batches", "usage", "webhooks"}
         found[name] = found[name] | value if is_part else value
     servers, levels = (
         HostSettings(found[name]["interval"], found[name]["meters"])
@@ -171,6 +175,7 @@ def read(written: str) -> Settings:
     return Settings(
         servers,
         levels,
+        found["traffic"]["meters"],
         found["archive_policy"],
         found["other_policies"],
         found["batches"]["timespan"],
@@ -239,6 +244,7 @@ def shown(settings: Settings) -> str:
     told = {
         "servers": part(settings.servers),
         "levels": part(settings.levels),
+        "traffic": {"meters": list(settings.traffic)},
         "archive_policy": {
             "aggregation_methods": settings.policy["aggregation_methods"],
             "definition": [

@@ -16,6 +16,7 @@ from core.database import migrate
 from core.http import Request, Response
 from meterd.accounting.routes import Usage
 from meterd.collection.host_calls import HostCalls
+from meterd.collection.traffic import TrafficCalls
 from meterd.metrics.across_routes import Across
 from meterd.metrics.aggregate_routes import Aggregates
 from meterd.metrics.archive_policies import ArchivePolicies
@@ -68,6 +69,7 @@ def routes_of(service: Service) -> list[Route]:
         Batches(service),
         Aggregates(service),
         HostCalls(service),
+        TrafficCalls(service),
         Usage(service),
         Across(service),
     )

@@ -63,6 +63,7 @@ from proxy.s3.storage_class import Policies
 from proxy.s3.versioning import marker_headers
 from proxy.s3.xml import error_document
 from proxy.store.port import Deleted, Store
+from proxy.traffic import PLACE
 
 log = logging.getLogger("ringstack.s3")
 
@@ -253,6 +254,9 @@ class S3Front:
         if operation != "CreateBucket" and target.bucket:
             call.place = await self._place(target.bucket, identity)
             call.bucket = call.place.name
+            request.context[PLACE] = call.place.account, call.bucket
+        else:
+            request.context[PLACE] = identity.account, target.bucket
         owner = headers.get(b"x-amz-expected-bucket-owner")
         if owner is not None:
             await call.check_owner(owner)
@@ -272,6 +276,7 @@ class S3Front:
         call.headers = request.headers
         call.place = await self._place(target.bucket, identity)
         call.bucket = call.place.name
+        request.context[PLACE] = call.place.account, call.bucket
         await call.check_owner(request.headers[control.ACCOUNT])
         await allow(call, operation.action)
         return await operation.handle(call, pairs)
@@ -317,6 +322,7 @@ class S3Front:
             call = self._call(request, target._replace(key=key), identity, verified)
             call.place = await self._place(target.bucket, identity)
             call.bucket = call.place.name
+            request.context[PLACE] = call.place.account, call.bucket
             return call
 
         upload = post.Upload(

@@ -25,6 +25,7 @@ from proxy.s3.route import Target, decoded
 from proxy.s3.sigv4 import Verified, unsigned
 from proxy.s3.source import Primed
 from proxy.s3.website import Redirect, Website
+from proxy.traffic import PLACE
 
 log = logging.getLogger("ringstack.s3")
 
@@ -92,6 +93,7 @@ class WebsiteEndpoint:
             about = (("Method", request.method), ("ResourceType", "OBJECT"))
             raise S3Error("MethodNotAllowed", fields=about)
         site = await self._site(bucket)
+        request.context[PLACE] = site.place.account, site.name
         key = decoded(request.path[1:])
         everything, rule = site.website.everything, site.website.rule_for(key)
         if everything is not None:

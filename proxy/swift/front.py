@@ -36,6 +36,7 @@ from proxy.swift.call import Call, Site
 from proxy.swift.errors import HTML, TEXT, SwiftError, response_of, status_page
 from proxy.swift.names import parse_path
 from proxy.swift.query import parse_query
+from proxy.traffic import PLACE
 
 log = logging.getLogger("ringstack.swift")
 
@@ -153,12 +154,15 @@ class SwiftFront:
     async def _perform(self, call: Call, table: dict[str, Handler]) -> Response:
         """Find out who asks, whether they may, and do it."""
         handler = table.get(call.method)
+        call.request.context[PLACE] = call.account, call.container
         if call.params and tempurl.is_temporary(call.params):
             return await temporary.serve(call, handler)
         if formpost.is_form(call):
             return await formpost.serve(call)
         await self._authority.identify(call)
         if call.params and is_bulk(call):
+            if call.identity is None or call.identity.account != call.account:
+                del call.request.context[PLACE]  # its status does not tell what was refused
             return await bulk.handle(call)
         if handler is None:
             await authorise(call)

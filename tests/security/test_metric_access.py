@@ -46,6 +46,7 @@ ROWS: dict[tuple[str, str], Any] = {
     ("PATCH", "/v1/resource_type/{name}"): [],
     ("DELETE", "/v1/resource_type/{name}"): None,
     ("POST", "/host/{host}"): None,
+    ("POST", "/host/{host}/traffic"): None,
 }
 
 

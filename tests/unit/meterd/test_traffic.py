@@ -1,0 +1,145 @@
+"""Buckets are measured one by one, and what goes in and out of them is counted once."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator, Iterator
+from dataclasses import replace
+from pathlib import Path
+
+import msgspec
+import pytest
+
+from core.api.client import Reply
+from core.errors import Unavailable
+from core.http_message import Request, Response
+from core.traffic import BUCKETS_MAX, Report
+from meterd.collection.levels import Levels
+from meterd.service import Account
+from proxy.store.record import Draft, ObjectName
+from proxy.traffic import PLACE, Traffic
+from tests.compute_site import PROJECTS
+from tests.meter_site import MeterLink, MeterSite
+
+DEMO = PROJECTS["demo"]
+ACCOUNT = f"AUTH_{DEMO}"
+OUT, BUCKET_OUT = "storage.objects.outgoing.bytes", "storage.containers.objects.outgoing.bytes"
+
+
+class Door:
+    """A proxy's counting, and its way to the API, on which answers may be lost."""
+
+    def __init__(self, site: MeterSite) -> None:
+        self.site, self.traffic, self.loses = site, Traffic(site.env), False
+
+    def answer(self, bucket: str, response: Response, account: str = ACCOUNT) -> Response:
+        """A GET in a bucket."""
+        request = Request("GET", "/", "", {})
+        request.context[PLACE] = account, bucket
+        self.traffic.count(request, response)
+        return response
+
+    def tell(self) -> None:
+        """A minute later."""
+        self.site.env.advance(60)
+        self.site.run(self.traffic.tell(self._send))
+
+    async def _send(self, report: Report) -> Reply:
+        link = MeterLink(self.site, "host1")
+        reply = await link.call("POST", "/metric/host/host1/traffic", msgspec.json.encode(report))
+        assert reply.status == 204, reply
+        if self.loses:
+            raise Unavailable("NoAnswer", "it is lost")
+        return reply
+
+
+@pytest.fixture
+def own(tmp_path: Path) -> Iterator[MeterSite]:
+    with contextlib.closing(MeterSite(tmp_path)) as made:
+        made.add_projects()
+        for name in ("a", "b"):
+            made.run(made.objects.create_container(ACCOUNT, name, policy=None, change={}))
+        yield made
+
+
+def resources(site: MeterSite, who: str = "demo") -> dict[str, dict[str, object]]:
+    """Those of the object store, by the names of their buckets."""
+    found = site.metric("GET", "/v1/resource/swift_account", who=who).body
+    return {one["original_resource_id"].partition("_")[2]: one for one in found}
+
+
+def total(site: MeterSite, bucket: str, meter: str) -> float:
+    """The sum of all points of a meter."""
+    path = f"/v1/resource/generic/{resources(site)[bucket]['id']}/metric/{meter}/measures"
+    reply = site.metric("GET", f"{path}?aggregation=sum&granularity=60")
+    assert reply.status == 200, reply
+    return float(sum(value for _, _, value in reply.body))
+
+
+def test_buckets_are_measured_until_they_are_gone(own: MeterSite) -> None:
+    """Which is not concluded from a store that does not answer."""
+
+    async def away(project_id: str) -> Account:
+        raise Unavailable("NoAnswer", project_id)
+
+    own.run(own.objects.put_bytes(ObjectName(ACCOUNT, "a", "x"), b"12345", Draft("", {}, etag="e")))
+    own.run(Levels(own.meterd).look())
+    sizes = [total(own, name, "storage.containers.objects.size") for name in "ab"]
+    assert (sizes, total(own, "", "storage.objects.size")) == ([5, 0], 5)
+    assert resources(own, "other") == {}
+    own.run(own.objects.delete_container(ACCOUNT, "b"))
+    for service, ended in ((replace(own.meterd, account_of=away), []), (own.meterd, ["b"])):
+        own.run(Levels(service).look())
+        assert [name for name, one in resources(own).items() if one["ended_at"]] == ended
+
+
+def test_doors_add_up_and_what_is_sent_again_counts_once(own: MeterSite) -> None:
+    one, other = Door(own), Door(own)
+    for door, loses in ((one, True), (other, False), (one, True), (one, False)):
+        door.answer("a", Response(200, body=b"123"))
+        door.answer("b", Response(200, body=b"1"))
+        door.loses = loses
+        door.tell()
+    assert (total(own, "a", BUCKET_OUT), total(own, "", OUT)) == (12, 16)
+    assert total(own, "", "storage.api.request") == 8
+
+
+def test_a_download_counts_as_far_as_it_went(own: MeterSite) -> None:
+    """And is closed as it would have been."""
+    closed = []
+
+    async def pieces() -> AsyncIterator[bytes]:
+        try:
+            while True:
+                yield b"1234"
+        finally:
+            closed.append(True)
+
+    door = Door(own)
+    body = door.answer("a", Response(200, body=pieces(), length=1000)).body
+    assert not isinstance(body, bytes)
+    for _ in range(2):
+        own.run(body.__anext__())
+        door.tell()
+    own.run(body.aclose())  # type: ignore[attr-defined]
+    assert (total(own, "a", BUCKET_OUT), closed) == (8, [True])
+
+
+def test_names_that_are_nothing_make_no_resources(own: MeterSite) -> None:
+    """However many they are; what was answered for them is the project's."""
+    door = Door(own)
+    door.answer("a", Response(403, body=b"no"))
+    door.answer("a", Response(200, body=b"1"), "AUTH_nobody")
+    for number in range(BUCKETS_MAX + 10):
+        door.answer(f"\0{number}" if number % 2 else str(number), Response(200, body=b"1"))
+    door.tell()
+    assert list(resources(own, "admin")) == [""]
+    assert total(own, "", OUT) == BUCKETS_MAX + 10
+
+
+def test_operators_choose_what_of_it_is_kept(own: MeterSite) -> None:
+    own.choose(f"traffic: {{meters: [{OUT}]}}")
+    door = Door(own)
+    door.answer("a", Response(200, body=b"1"))
+    door.tell()
+    assert [one["metrics"].keys() for one in resources(own).values()] == [{OUT}]  # type: ignore[attr-defined]
