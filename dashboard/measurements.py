@@ -1,16 +1,18 @@
-"""What a server does: its processor, memory, disks and network over time, from the API that Grafana uses."""
+"""What servers, volumes and buckets do over time, from the API that Grafana uses."""
 
 from __future__ import annotations
 
 import asyncio
+import datetime as dt
+import json
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from core.http_message import Response
-from dashboard import curves
-from dashboard.curves import Chart, Point
+from dashboard import curves, volumes
+from dashboard.curves import Point
 from dashboard.page import show, size
 from dashboard.servers import SERVICE as COMPUTE
 from dashboard.servers import TOP, VERSION, server_url
@@ -20,6 +22,7 @@ SERVICE = "The telemetry service"
 STEPS = 240  # of a drawing, at most
 RATE_S = 300  # over which speeds are averages, or over a step where that is longer
 MEASURED_S = 60  # apart
+LEVEL_S = 600  # for which a size is believed: two of its usual intervals
 
 
 class Span(NamedTuple):
@@ -59,11 +62,35 @@ def _speed(value: float) -> str:
     return f"{size(round(value))}/s"
 
 
+def _often(value: float) -> str:
+    return f"{60 * value:,.1f} a minute"
+
+
+DISKS = Kind(
+    "Disks", {"read": "disk.device.read.bytes", "written": "disk.device.write.bytes"}, _speed
+)
 KINDS = (
     Kind("Processor", {"busy": "cpu_util"}, _percent, 100),
     Kind("Memory", {"in use": "memory.usage"}, _megabytes),
-    Kind("Disks", {"read": "disk.device.read.bytes", "written": "disk.device.write.bytes"}, _speed),
+    DISKS,
     Kind("Network", {"in": "network.incoming.bytes", "out": "network.outgoing.bytes"}, _speed),
+)
+OF_VOLUMES = (
+    DISKS._replace(title="Reading and writing"),
+    Kind("Size", {"in all": "volume.size"}, "{:.0f} GB".format),
+)
+BUCKET = "storage.containers."
+TRAFFIC = Kind(
+    "Traffic",
+    {"out": f"{BUCKET}objects.outgoing.bytes", "in": f"{BUCKET}objects.incoming.bytes"},
+    _speed,
+)
+REQUESTS = Kind("Requests", {"answered": f"{BUCKET}api.request"}, _often)
+OF_BUCKETS = (
+    TRAFFIC,
+    REQUESTS,
+    Kind("Size", {"in all": f"{BUCKET}objects.size"}, lambda value: size(round(value))),
+    Kind("Objects", {"in all": f"{BUCKET}objects"}, "{:,.0f}".format),
 )
 
 
@@ -79,55 +106,119 @@ def expression(server_id: str, step_s: int) -> str:
     )
 
 
-def charts(found: Mapping[str, list[Point]], span: tuple[float, float, float]) -> list[Chart]:
-    """Drawings of what was measured, by meter."""
+def volume_expression(found: Mapping[str, Any], step_s: int) -> str:
+    """The same for a volume. It is a disk of each server that has it, since it was attached: before, that was another."""
+    window = f"[{max(step_s, RATE_S)}s]"
+    speeds = []
+    for one in found["attachments"]:
+        if one["server_id"] and one["device"] and one["attached_at"]:
+            disk = _selector(f"{one['server_id']}-{one['device'].removeprefix('/dev/')}")
+            since = dt.datetime.fromisoformat(one["attached_at"]).replace(tzinfo=dt.UTC)
+            speeds += [
+                f"(rate(ceilometer_disk_device_{way}_bytes{{{disk}}}{window})"
+                f" and on () vector(time()) >= {since.timestamp():.0f})"
+                for way in ("read", "write")
+            ]
+    level = _level("ceilometer_volume_size", _selector(found["id"]), step_s)
+    return f"{level} or sum by (counter) ({' or '.join(speeds)})" if speeds else level
+
+
+def bucket_expression(selector: str, step_s: int) -> str:
+    """The same for a bucket, whose traffic is told as what was since the last time."""
+    counts = f'{{__name__=~"ceilometer_storage_containers_(.*_bytes|api_request)",{selector}}}'
+    span_s = max(step_s, RATE_S)
+    return (
+        f"{_level('ceilometer_storage_containers_objects(_size)?', selector, step_s)}"
+        f" or sum by (counter) (sum_over_time({counts}[{1000 * span_s - 1}ms])) / {span_s}"
+    )
+
+
+def _selector(resource: str) -> str:
+    return f"resource={json.dumps(resource, ensure_ascii=False)}"
+
+
+def _level(names: str, selector: str, step_s: int) -> str:
+    found = f'{{__name__=~"{names}",{selector}}}[{max(step_s, LEVEL_S)}s]'
+    return f"max by (counter) (last_over_time({found}))"
+
+
+class Time(NamedTuple):
+    """What a page shows."""
+
+    span: Span
+    start_s: int
+    end_s: int
+    step_s: int
+
+
+def _time(visit: Visit) -> Time:
+    span = SPANS.get(visit.query.get("span", "hour"), SPANS["hour"])
+    end_s = visit.site.env.wall_us() // 1_000_000
+    return Time(span, end_s - span.seconds, end_s, max(MEASURED_S, span.seconds // STEPS))
+
+
+def drawn(kinds: Sequence[Kind], found: Mapping[str, list[Point]], time: Time) -> dict[str, Any]:
+    """What a page needs to draw what was measured, by meter."""
     made = (
         curves.chart_of(
             kind.title,
             [(name, found.get(meter, [])) for name, meter in kind.lines.items()],
-            span,
+            (time.start_s, time.end_s, time.step_s),
             kind.told,
             top=kind.top,
         )
-        for kind in KINDS
+        for kind in kinds
     )
-    return [one for one in made if one is not None]
+    return {"charts": [one for one in made if one is not None], "spans": SPANS, "chosen": time.span}
 
 
 async def server(visit: Visit) -> Response:
     """One server's last hour, day, week or month."""
-    server_id = quote(visit.place["server"], safe="")
-    chosen = visit.query.get("span", "hour")
-    span = SPANS.get(chosen, SPANS["hour"])
-    end_s = visit.site.env.wall_us() // 1_000_000
-    step_s = max(MEASURED_S, span.seconds // STEPS)
+    server_id, time = quote(visit.place["server"], safe=""), _time(visit)
+    name = "".join(one for one in server_id if one.isalnum() or one == "-")  # as ids are
     known, lines = await asyncio.gather(
         visit.ask("GET", f"{TOP}/servers/{server_id}", headers=VERSION),
-        _lines(visit, visit.place["server"], end_s - span.seconds, end_s, step_s),
+        _lines(visit, expression(name, time.step_s), time),
     )
     one = checked(COMPUTE, known).body["server"]
+    place = server_url(one["id"])
     return await show(
-        visit,
-        "measurements.html",
-        server=one,
-        place=server_url(one["id"]),
-        charts=charts(lines, (end_s - span.seconds, end_s, step_s)),
-        spans=SPANS,
-        chosen=span,
+        visit, "measurements.html", server=one, place=place, **drawn(KINDS, lines, time)
     )
 
 
-async def _lines(
-    visit: Visit, server_id: str, start_s: int, end_s: int, step_s: int
-) -> dict[str, list[Point]]:
+async def volume(visit: Visit) -> Response:
+    """The same of a volume."""
+    name, time = quote(visit.place["volume"], safe=""), _time(visit)
+    one = (await volumes.ask(visit, "GET", f"/volumes/{name}"))["volume"]
+    lines = await _lines(visit, volume_expression(one, time.step_s), time)
+    return await show(
+        visit, "volume-measurements.html", volume=one, **drawn(OF_VOLUMES, lines, time)
+    )
+
+
+async def bucket(visit: Visit) -> Response:
+    """The same of a bucket. Where its size is known and nothing is told of traffic, there was none."""
+    name, time = visit.place["bucket"], _time(visit)
+    selector = _selector(f"{visit.session.project_id}_{name}")
+    lines = await _lines(visit, bucket_expression(selector, time.step_s), time)
+    idle = {instant: 0.0 for instant, _ in lines.get(f"{BUCKET}objects", ())}
+    for meter in (*TRAFFIC.lines.values(), *REQUESTS.lines.values()):
+        lines[meter] = sorted((idle | dict(lines.get(meter, ()))).items())
+    charts = drawn(OF_BUCKETS, lines, time)
+    return await show(visit, "bucket-measurements.html", bucket=name, selector=selector, **charts)
+
+
+async def _lines(visit: Visit, query: str, time: Time) -> dict[str, list[Point]]:
     """Points by meter."""
-    name = "".join(one for one in server_id if one.isalnum() or one == "-")  # as ids are
-    asked = {"query": expression(name, step_s), "start": start_s, "end": end_s, "step": step_s}
+    asked = {"query": query, "start": time.start_s, "end": time.end_s, "step": time.step_s}
     reply = await visit.ask("GET", f"/prometheus/api/v1/query_range?{urlencode(asked)}")
     data: Any = checked(SERVICE, reply).body["data"]
     return {
         one["metric"].get("counter", ""): [
-            (time, float(value)) for time, value in one["values"] if math.isfinite(float(value))
+            (instant, float(value))
+            for instant, value in one["values"]
+            if math.isfinite(float(value))
         ]
         for one in data["result"]
     }

@@ -65,6 +65,7 @@ class Objects:
         gate = LinkGate(cast("IdentityLink", DirectLink(authority)))
         dialects = S3Front(store, env, gate, region=region), SwiftFront(store, env, gate)
         self._front = Front(env, *dialects, metrics=Metrics(), access=SilentLog())
+        self.model, self.traffic = model, self._front.traffic
         self.calls: list[str] = []
 
     async def call(

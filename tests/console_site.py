@@ -9,6 +9,7 @@ import asyncio
 import gzip
 import json
 import threading
+from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode, urljoin, urlsplit
@@ -20,6 +21,7 @@ from apid.main import Mounts
 from apid.operate.app import PREFIX, TYPE, make_app
 from apid.plane import compose
 from apid.remote import Remote
+from apid.storage import account_in
 from authd.doors import door
 from core.api.client import Reply
 from core.http import Request, Response
@@ -111,8 +113,11 @@ class ConsoleSite:
         exports = Exports(self.volumes.for_service(BLOCK_STORAGE), lambda _: 0)
         measures = LocalMeasures(MemoryPoints())
         remote = Remote(self.volumes.for_service, Nodes(exports), Chunks(), Agents(), measures)
+        if objects:
+            self.objects = Objects(self.env, authority, "region")
+            remote = remote._replace(account_of=partial(account_in, self.objects.model))
         plane = await compose(authority, remote, installation, config)
-        apps = list(plane.apps)
+        self.plane, apps = plane, list(plane.apps)
         if self.ring is not None:
             await self.ring.__aenter__()
             self.ring.service.apps.add(*apps)
@@ -123,8 +128,6 @@ class ConsoleSite:
             self.calls.append(f"{request.method} {request.path}")
             return await mounts.handle(request)
 
-        if objects:
-            self.objects = Objects(self.env, authority, "region")
         client: Any = self.objects or Accounts()
         place = "http://cloud.test:8080", 8080, "region"
         self.site = Site(self.env, counted, client, *place, Tickets(self.env))

@@ -2,12 +2,20 @@
 
 from __future__ import annotations
 
+import contextlib
+import re
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from core.api.client import Reply
+from core.api.context import RequestContext
+from core.api.local import LocalApps
+from core.policy import Policy
+from core.service_identity import SERVICE
+from core.traffic import Report
 from dashboard.curves import chart_of, path_of, rounded_up
 from tests.console_site import ConsoleSite, Person
 
@@ -97,6 +105,46 @@ def test_a_page_draws_what_a_server_does(site: ConsoleSite) -> None:
     assert len(site.calls) <= 4
     assert person.get(f"{place}?span=month").status == 200
     assert Person(site).get("/console/server/none/measurements").status == 404
+
+
+def test_a_volume_leads_to_its_drawings(site: ConsoleSite) -> None:
+    person = Person(site, "demo", "demo")
+    project = site.ask(person, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
+    made = site.ask(person, "POST", f"{VOLUME.format(project)}/volumes", {"volume": {"size": 1}})
+    place = f"/console/volume/{made.body['volume']['id']}"
+    assert f"{place}/measurements" in person.get(place).values("//a/@href")
+    assert person.get(f"{place}/measurements?span=week").status == 200
+    assert Person(site).get("/console/volume/none/measurements").status == 404
+
+
+def test_a_page_draws_what_passes_both_doors_of_a_bucket(tmp_path: Path) -> None:
+    """And nothing of what is refused."""
+    with contextlib.closing(ConsoleSite(tmp_path, objects=True)) as site:
+        person, objects, apps = Person(site, "demo", "demo"), site.objects, LocalApps()
+        assert objects is not None
+        apps.add(*site.plane.apps)
+        project = site.ask(person, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]
+        place, path = "/console/bucket/pages/measurements", f"/v1/AUTH_{project}/pages/a"
+        person.post("/console/buckets", name="pages")
+        assert "Nothing was measured" in person.get(place).main
+        before = objects.traffic.of((f"AUTH_{project}", "pages")).requests
+        assert before > 0  # the console speaks S3
+        own = {"x-auth-token": person.token}
+        site.run(objects.call("PUT", path, bytes(60_000), headers=own))
+        for method, headers in (("GET", own), ("GET", own), ("HEAD", own), ("GET", {})):
+            site.run(objects.call(method, path, headers=headers))
+        assert objects.traffic.of((f"AUTH_{project}", "pages")).requests == before + 4
+
+        async def send(report: Report) -> Reply:
+            context = RequestContext(Policy((), tmp_path / "none"), SERVICE)
+            status, _ = await apps.ask(context, "POST", "/metric/host/node1/traffic", report)
+            return Reply(status, {}, b"")
+
+        site.run(objects.traffic.tell(send))
+        site.env.advance(1)
+        page = person.get(place).main
+        assert "most 200 B/s" in page
+        assert re.search("most 40. B/s", page)  # with a listing
 
 
 def test_an_alarm_by_the_console_alone(site: ConsoleSite) -> None:

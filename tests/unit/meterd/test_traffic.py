@@ -14,12 +14,14 @@ from core.api.client import Reply
 from core.errors import Unavailable
 from core.http_message import Request, Response
 from core.traffic import BUCKETS_MAX, Report
+from dashboard.measurements import bucket_expression, volume_expression
 from meterd.collection.levels import Levels
 from meterd.service import Account
 from proxy.store.record import Draft, ObjectName
 from proxy.traffic import PLACE, Traffic
 from tests.compute_site import PROJECTS
 from tests.meter_site import MeterLink, MeterSite
+from tests.unit.meterd.test_series import ask
 
 DEMO = PROJECTS["demo"]
 ACCOUNT = f"AUTH_{DEMO}"
@@ -143,3 +145,34 @@ def test_operators_choose_what_of_it_is_kept(own: MeterSite) -> None:
     door.answer("a", Response(200, body=b"1"))
     door.tell()
     assert [one["metrics"].keys() for one in resources(own).values()] == [{OUT}]  # type: ignore[attr-defined]
+
+
+def drawn(site: MeterSite, query: str) -> dict[str, float]:
+    """What the console would draw of now, by meter."""
+    found = ask(site, "query", query=query)["result"]
+    return {one["metric"]["counter"]: float(one["value"][1]) for one in found}
+
+
+def test_the_console_finds_the_size_of_a_bucket(own: MeterSite) -> None:
+    own.run(own.objects.put_bytes(ObjectName(ACCOUNT, "a", "x"), b"123", Draft("", {}, etag="e")))
+    own.run(Levels(own.meterd).look())
+    found = drawn(own, bucket_expression(f'resource="{DEMO}_a"', 60))
+    assert found == {"storage.containers.objects": 1, "storage.containers.objects.size": 3}
+
+
+def test_the_console_finds_a_volume_among_the_disks_of_its_server(own: MeterSite) -> None:
+    """Since it was attached."""
+    server, prefix = own.boot()["id"], f"/volume/v3/{DEMO}"
+    name = own.call("POST", "/volumes", {"volume": {"size": 2}}, prefix=prefix).body["volume"]["id"]
+    own.settle()
+    given = {"volumeAttachment": {"volumeId": name}}
+    assert own.call("POST", f"/servers/{server}/os-volume_attachments", given).status == 200
+    own.settle()
+    for _ in range(2):
+        own.measure(own.show(server)["OS-EXT-SRV-ATTR:host"])
+    own.run(Levels(own.meterd).look())
+    volume = own.call("GET", f"/volumes/{name}", prefix=prefix).body["volume"]
+    speeds = {"disk.device.read.bytes", "disk.device.write.bytes"}
+    assert drawn(own, volume_expression(volume, 60)).keys() == {"volume.size", *speeds}
+    volume["attachments"][0]["attached_at"] = "2100-01-01T00:00:00.000000"
+    assert drawn(own, volume_expression(volume, 60)) == {"volume.size": 2}
