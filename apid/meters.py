@@ -25,9 +25,11 @@ from meterd.metrics import app as metrics
 from meterd.metrics.rules import RULES as METRIC_RULES
 from meterd.prometheus import app as prometheus
 from meterd.prometheus.rules import RULES as SERIES_RULES
+from meterd.samples import api as samples
 from meterd.service import Service
 
 METRIC_TYPE, ALARM_TYPE, SERIES_TYPE = "metric", "alarming", "metric-storage"
+SAMPLE_TYPE = "metering"
 
 
 @dataclass(frozen=True)
@@ -72,6 +74,7 @@ async def open_meters(
             metrics.make_app(service, by_token(METRIC_TYPE, metrics.PREFIX), address),
             alarms.make_app(service, by_token(ALARM_TYPE, alarms.PREFIX), address),
             prometheus.make_app(service, by_name, address),
+            samples.make_app(service, by_token(SAMPLE_TYPE, samples.PREFIX), address),
         ),
         service,
         (

@@ -13,6 +13,7 @@ from meterd.aggregates import answers
 from meterd.points import Points
 from meterd.promql import answer as promql
 from meterd.promql import presence
+from meterd.samples import calculation as samples
 
 Calculation = Callable[[Points, Any], Awaitable[Any]]
 
@@ -24,4 +25,6 @@ CALCULATIONS: dict[str, Calculation] = {
     "metric.aggregates": answers.aggregates,
     "metric.history": answers.history,
     "metric.search": answers.searched,
+    "samples.newest": samples.newest,
+    "samples.statistics": samples.statistics,
 }

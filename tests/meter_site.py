@@ -26,6 +26,7 @@ from meterd.metrics import rules as metric_rules
 from meterd.points import MemoryPoints
 from meterd.prometheus import app as prometheus
 from meterd.prometheus.rules import RULES as SERIES_RULES
+from meterd.samples import api as samples
 from meterd.service import Service
 from meterd.tables import alarm
 from tests.compute_site import PROJECTS, NearLink
@@ -69,7 +70,7 @@ class MeterSite(StackSite):
         events.subscribe(self.meterd)
         self.record = Record(self.meterd)
         self.record.subscribe()
-        for make in (metrics.make_app, alarms.make_app, prometheus.make_app):
+        for make in (metrics.make_app, alarms.make_app, prometheus.make_app, samples.make_app):
             app = make(self.meterd, self.app._authenticate, "http://cloud.test:5000")
             self.apps[app.prefix] = app
             self.service.apps.add(app)
