@@ -5,6 +5,7 @@ from __future__ import annotations
 import importlib.util
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 from tests.tidy.source import PACKAGES, ROOT, modules
@@ -17,6 +18,14 @@ def test_our_packages_are_found_in_this_tree() -> None:
         assert spec is not None
         assert spec.origin is not None
         assert Path(spec.origin).is_relative_to(ROOT), f"{package} comes from {spec.origin}"
+
+
+def test_every_package_is_installed() -> None:
+    """They are listed by hand; one that is left out is missed only where this tree is not."""
+    listed = tomllib.loads((ROOT / "pyproject.toml").read_text())["tool"]["setuptools"]["packages"]
+    files = (one for package in PACKAGES for one in (ROOT / package).rglob("__init__.py"))
+    there = {".".join(one.parent.relative_to(ROOT).parts) for one in files}
+    assert {name for name in there if not name.startswith("tests")} <= set(listed)
 
 
 def test_every_import_of_ours_names_a_file_of_ours() -> None:
