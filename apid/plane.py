@@ -23,6 +23,7 @@ from core.api.local import LocalApps
 from core.callbacks import Callbacks
 from core.installation import Config, Installation, api_url
 from imaged.image_api import ImageAPI
+from meterd.collection.requests import Requests
 
 
 class Plane(NamedTuple):
@@ -32,6 +33,7 @@ class Plane(NamedTuple):
     loops: Sequence[Callable[[], Awaitable[None]]]
     checker: Checker
     consoles: ConsoleProxy
+    requests: Requests  # for who mounts the APIs
 
 
 async def compose(
@@ -77,4 +79,5 @@ async def compose(
         loops,
         Checker(services),
         ConsoleProxy(compute_service.service, authority.revoked.revoked),
+        Requests(telemetry.service),
     )

@@ -123,6 +123,7 @@ class ConsoleSite:
             self.ring.service.apps.add(*apps)
             apps.append(make_app(self.ring.service, door(authority, TYPE, PREFIX), ADDRESS))
         mounts = Mounts(self.env, apps, Metrics(), SilentLog())
+        mounts.requests = plane.requests
 
         async def counted(request: Request) -> Response:
             self.calls.append(f"{request.method} {request.path}")

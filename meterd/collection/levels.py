@@ -86,6 +86,11 @@ def account_thing(project_id: str, now_us: int) -> Thing:
     return Thing(ACCOUNT, project_id, project_id, None, now_us, {})
 
 
+def caller_thing(project_id: str, now_us: int) -> Thing:
+    """A project as who asks the APIs. Pure."""
+    return Thing("identity", f"api-{project_id}", project_id, None, now_us, {})
+
+
 def bucket_things(project_id: str, names: Iterable[str], now_us: int) -> dict[str, Thing]:
     """Buckets by their names; those of resources are `PROJECT_BUCKET`, as Ceilometer's. Pure."""
     every = ((name, f"{project_id}_{name}") for name in names if {"/", "\0"}.isdisjoint(name))
@@ -217,6 +222,7 @@ class Levels:
             found = [one async for one in in_rows(db)]
             there = {thing.name for thing, _ in found} | await servers_there(db)
             projects = await self._projects(db)
+            there |= {caller_thing(row["id"], now_us).name for row in projects}
             left = await gone(db, there | {row["id"] for row in projects}, now_us)
         await self._keep(found, taken_us)
         kept, unknown = await self._accounts(projects)

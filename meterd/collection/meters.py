@@ -54,8 +54,10 @@ OF_ACCOUNTS = (
     "storage.objects.outgoing.bytes",
 )
 OF_BUCKETS = tuple(name.replace("storage.", "storage.containers.") for name in OF_ACCOUNTS)
+API_REQUEST = "api.request"
 TRAFFIC: Mapping[str, Mapping[str, str]] = {
-    "swift_account": dict(zip(OF_ACCOUNTS + OF_BUCKETS, (REQUESTS, BYTES, BYTES) * 2, strict=True))
+    "identity": {API_REQUEST: REQUESTS},
+    "swift_account": dict(zip(OF_ACCOUNTS + OF_BUCKETS, (REQUESTS, BYTES, BYTES) * 2, strict=True)),
 }
 UNITS: Mapping[str, str] = {
     name: unit

@@ -42,7 +42,7 @@ servers:                # asked of every host in one call for all guests
 levels:                 # volumes, snapshots, backups, images, floating addresses, objects
   interval: 5 minutes
   meters: all
-traffic:                # requests to the object store and their bytes, each minute
+traffic:                # requests to the APIs and to the object store, and the bytes of objects, each minute
   meters: all
 archive_policy:         # named `metering`: how long, how finely and by which methods all this is shown
   aggregation_methods: [mean, min, max, last, sum, "rate:mean"]

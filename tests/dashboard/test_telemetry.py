@@ -177,3 +177,19 @@ def test_a_month_of_a_project_is_summed_up(site: ConsoleSite) -> None:
     for month in ("never", "9999-12", "0001-01"):
         assert person.get(f"/console/usage?month={month}").status == 400
     assert "January 2020" in person.get("/console/usage?month=2020-01").main
+
+
+def test_requests_to_the_apis_count_for_the_project_that_asks(site: ConsoleSite) -> None:
+    """Whatever the answer; each once, and nobody sees another's."""
+    admin, person = Person(site), Person(site, "demo", "demo")
+
+    def counted() -> list[float]:
+        site.env.advance(60)
+        site.run(site.plane.requests.keep())
+        found = site.ask(person, "GET", "/metering/v2/meters/api.request").body
+        return [one["counter_volume"] for one in found]
+
+    before = counted()
+    for who, path in ((person, "flavors"), (person, "servers/none"), (admin, "flavors")):
+        site.ask(who, "GET", f"{COMPUTE}/{path}")
+    assert counted() == [3, *before]  # with the question before
