@@ -92,4 +92,6 @@ def _joined(a: Figures, b: Figures) -> Figures:
     apart = a.total / a.samples - b.total / b.samples
     squares = math.fsum((a.squares, b.squares, apart * apart * a.samples * b.samples / count))
     span = min(a.first_ns, b.first_ns), max(a.last_ns, b.last_ns)
-    return Figures(count, a.total + b.total, min(a.least, b.least), max(a.most, b.most), squares, *span)
+    return Figures(
+        count, a.total + b.total, min(a.least, b.least), max(a.most, b.most), squares, *span
+    )

@@ -72,7 +72,9 @@ def _column(field: str) -> sa.ColumnElement[str]:
         found: sa.ColumnElement[str] = RESOURCES.c.attributes[name].as_string()
         return found
     if field not in COLUMNS:
-        told = f"unrecognized field in query, valid keys: {', '.join(COLUMNS)}, timestamp, {METADATA}…"
+        told = (
+            f"unrecognized field in query, valid keys: {', '.join(COLUMNS)}, timestamp, {METADATA}…"
+        )
         raise bad_request(f'Unknown argument: "{field[:80]}": {told}')
     return COLUMNS[field]
 
