@@ -26,6 +26,7 @@ from meterd.metrics.operations import ACROSS
 from meterd.service import Service
 
 METRIC, PROMQL = "/metric/v1", "/prometheus/api/v1/query"
+NO_RESOURCE = "00000000-0000-0000-0000-000000000000"
 SECOND_US = 1_000_000
 TIMEOUT_S = 20.0  # of all rules of an alarm
 FAILED = "alarm statistics retrieval failed: "
@@ -153,6 +154,8 @@ async def check_rule(service: Service, alarm: Row) -> None:
         context = service.context(alarm["project_id"], alarm["user_id"])
         path = f"{METRIC}/search/resource/{quote(rule['resource_type'], safe='')}?limit=1"
         search = decoded(rule["query"].encode())
+        if search:  # it is read and not carried out, which may take seconds
+            search = {"and": [{"=": {"id": NO_RESOURCE}}, search]}
         status, answer = await service.apps.ask(context, "POST", path, search)
         if status == 400:
             raise bad_request(f"The query of the rule is refused: {_message(answer)}")
