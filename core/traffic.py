@@ -7,7 +7,9 @@ from typing import Annotated
 import msgspec
 
 BUCKETS_MAX = 5000  # of one report
-REPORT_BYTES_MAX = 8 << 20
+USED_MAX = 25_000  # with projects
+NAME_BYTES_MAX = 256  # of a bucket
+REPORT_BYTES_MAX = 8 << 20  # none that keeps to these is longer
 Count = Annotated[int, msgspec.Meta(ge=0, le=1 << 62)]
 
 

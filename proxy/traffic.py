@@ -8,19 +8,21 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections.abc import AsyncIterator, Awaitable, Callable
 
 from core.api.client import Reply
 from core.env import Env
 from core.errors import RingstackError
 from core.http_message import Body, Request, Response
-from core.traffic import BUCKETS_MAX, Report, Used
+from core.traffic import BUCKETS_MAX, NAME_BYTES_MAX, USED_MAX, Report, Used
 from proxy.access.principal import ACCOUNT_PREFIX
 
 log = logging.getLogger("ringstack.metering")
 
 PLACE = "place"  # in a request's context: the account and the bucket that a dialect has found
 EVERY_S = 60.0
+PROJECT = re.compile(rf"{ACCOUNT_PREFIX}[\w-]{{1,64}}", re.ASCII)  # the account of one
 Place = tuple[str, str]
 Send = Callable[[Report], Awaitable[Reply]]
 
@@ -47,13 +49,18 @@ class Traffic:
             used.outgoing_bytes += len(response.body)
 
     def of(self, place: Place) -> Used:
-        """Where a bucket is counted now; beyond as many as a report has, that is with its project."""
+        """Where a bucket is counted now. What a report has no room for counts for its project, or in the end for nobody."""
         used = self._used.get(place)
         if used is None:
             account, bucket = place
-            if bucket and len(self._used) >= BUCKETS_MAX:
+            is_plain = (
+                len(bucket.encode(errors="replace")) <= NAME_BYTES_MAX and bucket.isprintable()
+            )
+            if bucket and (len(self._used) >= BUCKETS_MAX or not is_plain):
                 return self.of((account, ""))
-            used = self._used[place] = Used(account.removeprefix(ACCOUNT_PREFIX), bucket)
+            used = Used(account.removeprefix(ACCOUNT_PREFIX), bucket)
+            if PROJECT.fullmatch(account) and len(self._used) < USED_MAX:
+                self._used[place] = used
         return used
 
     async def tell(self, send: Send) -> None:

@@ -24,6 +24,7 @@ from proxy.swift.form import Form, Part, boundary_of
 from proxy.swift.names import BAD_NAME, check_object
 from proxy.swift.quota import check_quota
 from proxy.swift.temporary import keys_by_scope
+from proxy.traffic import PLACE
 
 VALUE_BYTES_MAX = 4096
 FIELDS_MAX = 64
@@ -74,6 +75,8 @@ async def _store_files(call: Call, boundary: str, fields: dict[str, str]) -> tup
             continue
         count += 1
         await _check_signature(call, fields)
+        # not before: also a form that is refused is answered with a redirect
+        call.request.context[PLACE] = call.account, call.container
         if count > _number(fields, "max_file_count"):
             return 400, "max file count exceeded"
         try:

@@ -154,11 +154,12 @@ class SwiftFront:
     async def _perform(self, call: Call, table: dict[str, Handler]) -> Response:
         """Find out who asks, whether they may, and do it."""
         handler = table.get(call.method)
-        call.request.context[PLACE] = call.account, call.container
-        if call.params and tempurl.is_temporary(call.params):
-            return await temporary.serve(call, handler)
-        if formpost.is_form(call):
+        is_temporary = call.params and tempurl.is_temporary(call.params)
+        if not is_temporary and formpost.is_form(call):
             return await formpost.serve(call)
+        call.request.context[PLACE] = call.account, call.container
+        if is_temporary:
+            return await temporary.serve(call, handler)
         await self._authority.identify(call)
         if call.params and is_bulk(call):
             if call.identity is None or call.identity.account != call.account:

@@ -7,6 +7,9 @@ import time
 
 import pytest
 
+from core.http import Request
+from proxy.traffic import PLACE
+
 KEY = "secret"
 
 
@@ -76,6 +79,18 @@ def test_a_redirect_tells_the_status(box):
     answer = send(box, path, fields, [("g", b"123")])
     assert answer.header("location").endswith("?status=413&message=max_file_size%20exceeded")
     assert box("HEAD", "c", "g").status == 404
+
+
+def test_a_form_without_a_signature_is_on_nobodys_meter(box, site):
+    """Although it is answered with a redirect, as one that was stored."""
+    body = b'--b\r\nContent-Disposition: form-data; name="redirect"\r\n\r\nhttp://x/\r\n--b--\r\n'
+    request = Request(
+        "POST", box.at("c"), "", {b"content-type": b"multipart/form-data; boundary=b"}
+    )
+    request.body.feed(body)
+    request.body.finish()
+    assert site.run(site.front.handle(request)).status == 303
+    assert PLACE not in request.context
 
 
 def test_what_is_refused(box):
