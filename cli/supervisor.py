@@ -75,6 +75,9 @@ class DaemonSpec(NamedTuple):
     late: bool = False
     cleanup: tuple[str, ...] = ()
     thrifty: bool = False
+    outlasts: int = (
+        0  # those of its order with a lower number, which tell it what they have counted last
+    )
     recovers: bool = False
 
 
@@ -387,8 +390,9 @@ class Supervisor:
         await asyncio.gather(*(self._watch(one) for one in self.daemons if one.spec.late))
 
     async def _stop_all(self) -> None:
-        for order in sorted({daemon.spec.order for daemon in self.daemons}, reverse=True):
-            group = [daemon for daemon in self.daemons if daemon.spec.order == order]
+        turns = [(-daemon.spec.order, daemon.spec.outlasts) for daemon in self.daemons]
+        for turn in sorted(set(turns)):
+            group = [one for one, own in zip(self.daemons, turns, strict=True) if own == turn]
             await asyncio.gather(*(daemon.stop() for daemon in group))
             await asyncio.gather(*(daemon.clean_up() for daemon in group))
 
@@ -467,9 +471,9 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
     ]
     if identity_place(installation, config).here:
         arguments = ("apid.main", "--data", data)
-        specs.append(DaemonSpec("apid", 1, arguments, listens="api", thrifty=True))
+        specs.append(DaemonSpec("apid", 1, arguments, listens="api", thrifty=True, outlasts=1))
         arguments = ("meterd.main", "--data", data)
-        specs.append(DaemonSpec("meterd", 1, arguments, late=True, thrifty=True))
+        specs.append(DaemonSpec("meterd", 1, arguments, late=True, thrifty=True, outlasts=2))
     specs.append(DaemonSpec("blockd", 1, ("blockd.main", "--data", data), late=True))
     specs.append(DaemonSpec("noded", 1, ("noded.main", "--data", data), late=True, thrifty=True))
     if guests.COMPUTE not in config.without and not guests.missing(installation.data):

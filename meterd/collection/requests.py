@@ -22,6 +22,7 @@ from meterd.service import Service
 log = logging.getLogger("ringstack.metering")
 
 EVERY_S = 60.0
+LAST_S = 1.0
 
 
 class Requests:
@@ -54,6 +55,14 @@ class Requests:
         while self._left:
             await self._register.write(self._left[:AT_ONCE])
             del self._left[:AT_ONCE]
+
+    async def keep_last(self) -> None:
+        """The process ends in order; what cannot be written at once is lost."""
+        try:
+            async with asyncio.timeout(LAST_S):
+                await self.keep()
+        except (RingstackError, sa.exc.SQLAlchemyError, TimeoutError) as error:
+            log.warning("the last requests are not written down: %s", error)
 
     async def run_for_ever(self) -> None:
         """Again and again, until cancelled."""
