@@ -43,6 +43,7 @@ LOOK_EVERY_S = 10.0
 SWEEP_EVERY_S = 86_400
 AT_ONCE = 500
 ACCOUNTS_AT_ONCE = 4
+GONE_BUCKETS_MAX = 1000  # of a project: no quota keeps it from making and deleting them without end
 NOBODYS = SERVICE.project_id  # disks that belong to a server: its flavor says how large
 ACCOUNT = "swift_account"  # the type of buckets, too
 Level = tuple[Thing, Mapping[str, float]]
@@ -148,14 +149,19 @@ async def servers_there(db: Connection) -> set[str]:
     return names
 
 
-async def gone(db: Connection, there: set[str], now_us: int) -> list[tuple[str, int]]:
-    """Resources of ours whose thing is not there any more, and since when; of servers and their parts that is known to the microsecond."""
+async def gone(
+    db: Connection, there: set[str], images: set[str], now_us: int
+) -> list[tuple[str, int]]:
+    """Resources of ours whose thing is not there any more, and since when; of servers and their parts that is known to the microsecond.
+
+    `images` are apart from all else that is `there`: users choose their ids.
+    """
     of = RESOURCES.c.attributes["instance_id"].as_string().label("of")
     names = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.type, of
     left = [
         row
         for row in await rows.rows(db, sa.select(*names).where(*LASTING, ~IS_BUCKET))
-        if row["original_resource_id"] not in there
+        if row["original_resource_id"] not in (images if row["type"] == "image" else there)
     ]
     server_of = {
         row["id"]: row["id"] if row["type"] == TYPES[SERVER] else row["of"]
@@ -220,10 +226,12 @@ class Levels:
         taken_us = now_us // interval_us * interval_us  # another process writes the same
         async with service.database.read() as db:
             found = [one async for one in in_rows(db)]
-            there = {thing.name for thing, _ in found} | await servers_there(db)
+            images = {thing.name for thing, _ in found if thing.type == "image"}
+            there = {thing.name for thing, _ in found if thing.type != "image"}
+            there |= await servers_there(db)
             projects = await self._projects(db)
             there |= {caller_thing(row["id"], now_us).name for row in projects}
-            left = await gone(db, there | {row["id"] for row in projects}, now_us)
+            left = await gone(db, there | {row["id"] for row in projects}, images, now_us)
         await self._keep(found, taken_us)
         kept, unknown = await self._accounts(projects)
         await self._keep(kept, taken_us)
@@ -232,6 +240,8 @@ class Levels:
         left += [(name, now_us) for name in buckets]
         await self._register.end(left)
         while await self._register.forget():
+            pass
+        while await self._register.forget_beyond(IS_BUCKET, GONE_BUCKETS_MAX):
             pass
         while await series.forget(service):
             pass

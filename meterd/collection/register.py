@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import logging
 from collections.abc import Collection, Iterable, Mapping, Sequence
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
@@ -77,9 +77,12 @@ class Held(NamedTuple):
     seen_us: int
 
     def yields_to(self, thing: Thing) -> bool:
-        """Whether a thing with its id may have it. Users choose the ids of images, also those that others' things have."""
-        is_chosen = thing.type == "image" and self.row["type"] != "image"
-        return not is_chosen or self.row["ended_us"] is not None
+        """Whether a thing with its id may have it. Users choose the ids of images: such a one takes nothing that is another's."""
+        if thing.type != "image":
+            return True
+        if self.row["creator_user_id"] == SERVICE.user_id:
+            return bool(self.row["type"] == "image")
+        return bool(self.row["creator_project_id"] == thing.project_id)
 
     def tells(self, thing: Thing) -> bool:
         """Whether nothing is to be changed."""
@@ -155,6 +158,8 @@ class Register:
         held = self._held.get(one.thing.id)
         if held is None or abs(self._service.now_us() - held.seen_us) > SURE_US:
             return False
+        if not held.yields_to(one.thing):
+            return True
         return held.tells(one.thing) and one.values.keys() <= held.metrics.keys()
 
     async def _see(self, several: Sequence[Measured]) -> None:
@@ -199,11 +204,11 @@ class Register:
         """Make a resource and its metrics what they should be. Returns metrics of others that were in the way."""
         thing, held = one.thing, self._held.get(one.thing.id)
         lost: list[str] = []
+        if held is not None and not held.yields_to(thing):
+            return lost
         if held is not None and held.row["creator_user_id"] != SERVICE.user_id:
             # somebody has used the id of this thing for a resource of his own: nothing that he says of it stays
             lost, held = await resources.delete(db, [thing.id]), None
-        if held is not None and not held.yields_to(thing):
-            return lost
         if held is not None and held.row["project_id"] != thing.project_id:
             await resources.leave_behind(self._service, db, held.row)
             held = None
@@ -283,7 +288,18 @@ class Register:
         await self._see_policies()
         until_us = self._service.now_us() - max(self._keep_s.values()) * 1_000_000
         old = (resources.CURRENT, OURS, RESOURCES.c.ended_us < until_us)
-        found = sa.select(RESOURCES.c.id).where(*old).limit(AT_ONCE)
+        return await self._remove(sa.select(RESOURCES.c.id).where(*old))
+
+    async def forget_beyond(self, which: sa.ColumnElement[bool], count_max: int) -> int:
+        """Remove some of a kind that is gone, where a project has had more than so many of it, the oldest first; of how many things."""
+        order = RESOURCES.c.ended_us.desc(), RESOURCES.c.id
+        age = sa.func.row_number().over(partition_by=RESOURCES.c.project_id, order_by=order)
+        ended = resources.CURRENT, OURS, RESOURCES.c.ended_us.is_not(None), which
+        ranked = sa.select(RESOURCES.c.id, age.label("age")).where(*ended).subquery()
+        return await self._remove(sa.select(ranked.c.id).where(ranked.c.age > count_max))
+
+    async def _remove(self, wanted: sa.Select[Any]) -> int:
+        found = wanted.limit(AT_ONCE)
         async with self._service.database.read() as db:
             if not (await db.execute(found)).first():
                 return 0

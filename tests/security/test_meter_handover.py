@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterator
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -113,4 +114,36 @@ def test_an_image_with_the_id_of_anothers_volume_takes_nothing_from_it(site: Met
     register = Register(site.meterd, SettingsFile(None))
     site.run(register.write([Measured(image, site.meterd.now_us(), {"image.size": 5})]))
     assert site.metric("GET", "/v1/resource/generic", who="other").body == []
+    assert site.measures(f"volume/{name}/metric/volume.size") == [1]
+
+
+def give_image(site: MeterSite, name: str) -> None:
+    """Another project has an image with this id."""
+    image = {"id": name, "disk_format": "raw", "container_format": "bare"}
+    call = partial(site.call, who="other", prefix="/image/v2")
+    assert call("POST", "/images", image).status == 201
+    sent = call(
+        "PUT", f"/images/{name}/file", raw=b"1" * 4096, content_type="application/octet-stream"
+    )
+    assert sent.status == 204
+
+
+def test_nor_from_a_resource_that_another_has_made(site: MeterSite) -> None:
+    """It stays with its metrics."""
+    given = {"id": "shop", "metrics": {"orders": {"archive_policy_name": "high"}}}
+    made = site.metric("POST", "/v1/resource/generic", given).body
+    give_image(site, made["id"])
+    look(site)
+    assert site.metric("GET", f"/v1/resource/generic/{made['id']}").body == made
+
+
+def test_nor_from_a_volume_that_has_gone(site: MeterSite) -> None:
+    """It has ended, and its past stays with who had it."""
+    name = volumes(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
+    look(site)
+    give_image(site, name)
+    volumes(site, "demo", f"/volumes/{name}", None, "DELETE")
+    for _ in range(2):
+        look(site)
+    assert site.metric("GET", f"/v1/resource/volume/{name}").body["ended_at"]
     assert site.measures(f"volume/{name}/metric/volume.size") == [1]

@@ -15,7 +15,9 @@ from core.errors import Unavailable
 from core.http_message import Request, Response
 from core.traffic import BUCKETS_MAX, Report
 from dashboard.measurements import bucket_expression, volume_expression
-from meterd.collection.levels import Levels
+from meterd.collection.levels import IS_BUCKET, Levels
+from meterd.collection.register import Register
+from meterd.collection.settings import SettingsFile
 from meterd.service import Account
 from proxy.store.record import Draft, ObjectName
 from proxy.traffic import PLACE, Traffic
@@ -137,6 +139,31 @@ def test_names_that_are_nothing_make_no_resources(own: MeterSite) -> None:
     door.tell()
     assert list(resources(own, "admin")) == [""]
     assert total(own, "", OUT) == BUCKETS_MAX + 10
+
+
+def test_no_names_make_a_report_that_cannot_be_sent(own: MeterSite) -> None:
+    """It would take everybody's counts along; nor does an account by another name stand for a project."""
+    door = Door(own)
+    door.answer("a", Response(200, body=b"123"))
+    door.answer("a", Response(200, body=b"1"), DEMO)
+    for number in range(2 * BUCKETS_MAX):
+        door.answer(f"{number:\1>256}", Response(200), f"AUTH_{number % 2}")
+        door.answer("", Response(200), f"AUTH_{number:0>1000}")
+    door.tell()
+    assert total(own, "a", BUCKET_OUT) == 3
+
+
+def test_of_buckets_that_are_gone_the_last_are_kept(own: MeterSite) -> None:
+    """Whatever else has ended stays."""
+    levels = Levels(own.meterd)
+    for name in "ab":
+        own.run(levels.look())
+        own.run(own.objects.delete_container(ACCOUNT, name))
+        own.env.advance(600)
+    own.run(levels.look())
+    register = Register(own.meterd, SettingsFile(None))
+    assert [own.run(register.forget_beyond(IS_BUCKET, 1)) for _ in range(2)] == [1, 0]
+    assert sorted(resources(own)) == ["", "b"]
 
 
 def test_operators_choose_what_of_it_is_kept(own: MeterSite) -> None:
