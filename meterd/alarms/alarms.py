@@ -21,6 +21,7 @@ from meterd.service import Service
 from meterd.tables import alarm as tables
 
 TABLE, CHANGES, QUOTAS = tables.alarm, tables.change, tables.quota
+EVERY_US = 60_000_000  # between two looks at an alarm
 HISTORY_MAX = 1000  # changes of one alarm; the oldest go
 HISTORY_CHARS_MAX = 256 << 10  # of their details, whenever a definition is added
 ALARMS_MAX = 1000  # of a project that has no quota of its own
@@ -80,11 +81,16 @@ def shown_change(row: Row) -> Row:
 
 
 def due_us(row: Row, now_us: int) -> int | None:
-    """When an alarm that has just been changed is looked at: now, unless it waits for events or for nothing. Pure."""
-    return now_us if row["enabled"] and row["type"] != EVENT else None
+    """When an alarm that has just been changed is looked at: now, unless it waits for events or for nothing. Pure.
+
+    One that waits in vain is told so like any other, by the next look; until then it is "Not evaluated yet", as clients expect.
+    """
+    if not row["enabled"] or row["type"] != EVENT:
+        return now_us if row["enabled"] else None
+    return now_us + EVERY_US if in_vain(row) else None
 
 
-def _never(row: Row) -> str:
+def in_vain(row: Row) -> str:
     """Why an alarm on events waits in vain, if it does. Pure."""
     return why_never(row["rule"]) if row["type"] == EVENT else ""
 
@@ -123,7 +129,7 @@ async def create(db: Connection, service: Service, given: Row, by: Asker) -> Row
     """Keep a new alarm. Raises Fault 403 when its project has as many as it may."""
     await check_room(db, given)
     now_us = service.now_us()
-    row: Row = {"id": service.new_id(), **given, "state_reason": _never(given) or NOT_EVALUATED}
+    row: Row = {"id": service.new_id(), **given, "state_reason": NOT_EVALUATED}
     row |= {"state_us": now_us, "changed_us": now_us, "evaluated_us": None}
     row["due_us"] = due_us(row, now_us)
     await rows.insert(db, TABLE, row)
@@ -152,8 +158,8 @@ async def replace(db: Connection, service: Service, row: Row, given: Row, by: As
     changed = {**row, **given, "changed_us": now_us}
     if changed["state"] != row["state"]:
         changed |= {"state_us": now_us, "state_reason": BY_HAND}
-    if _never(changed) or changed["state_reason"] == _never(row):
-        changed["state_reason"] = _never(changed) or NOT_EVALUATED
+    if changed["state_reason"] == in_vain(row):
+        changed["state_reason"] = NOT_EVALUATED
     changed["due_us"] = due_us(changed, now_us)
     before, after = told(row), told(changed)
     detail = {

@@ -20,8 +20,8 @@ from core.database import Connection
 from core.errors import Unavailable
 from core.rows import Row
 from meterd.alarms import alarms, window
-from meterd.alarms.alarms import ITSELF, TABLE, TRANSITION
-from meterd.alarms.definition import UNKNOWN
+from meterd.alarms.alarms import EVERY_US, ITSELF, TABLE, TRANSITION
+from meterd.alarms.definition import EVENT, UNKNOWN
 from meterd.alarms.evaluation import Decision, Statistics, decide
 from meterd.alarms.notice import announce
 from meterd.alarms.statistics import FAILED, TIMEOUT_S, TOO_LONG, question, rules_of, statistics
@@ -29,7 +29,6 @@ from meterd.service import Service
 
 log = logging.getLogger("ringstack.alarms")
 
-EVERY_US = 60_000_000
 LOOK_EVERY_S = 5.0
 AT_ONCE = 100  # taken in one transaction
 SIDE_BY_SIDE = 4  # projects
@@ -146,7 +145,9 @@ class Evaluator:
     async def _evaluate(self, alarm: Row, questions: Questions) -> None:
         """One alarm. What fails here is tried again with the next look, and stops no other."""
         try:
-            if window.any_open(alarm["time_constraints"], alarm["evaluated_us"]):
+            if alarm["type"] == EVENT:
+                await self._tell_in_vain(alarm)
+            elif window.any_open(alarm["time_constraints"], alarm["evaluated_us"]):
                 until_s = _time_s() + TIMEOUT_S
                 found = [
                     await questions.ask(alarm, rule) if _time_s() < until_s else TOO_LONG
@@ -157,6 +158,15 @@ class Evaluator:
             log.warning("alarm %s keeps its state for now: %s", alarm["id"], error)
         except Exception:
             log.exception("alarm %s", alarm["id"])
+
+    async def _tell_in_vain(self, alarm: Row) -> None:
+        """An alarm on events is looked at once, and only if none of them can ever come."""
+        columns = {"state_reason": alarms.in_vain(alarm) or alarm["state_reason"], "due_us": None}
+        same = TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"]
+        async with self._database.write() as db:
+            await rows.update_where(
+                db, TABLE, columns, *same, TABLE.c.changed_us == alarm["changed_us"]
+            )
 
     async def _conclude(self, alarm: Row, found: Sequence[Statistics]) -> None:
         decision = decide(alarm, found)

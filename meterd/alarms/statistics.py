@@ -9,7 +9,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from core.api.body import decoded
-from core.api.fault import bad_request
+from core.api.fault import Fault, bad_request
 from core.rows import Row
 from meterd.alarms.alarms import time_text
 from meterd.alarms.definition import (
@@ -22,11 +22,15 @@ from meterd.alarms.definition import (
     basic_rules,
 )
 from meterd.alarms.evaluation import Statistics
+from meterd.metrics.creator import creator_of
+from meterd.metrics.fault import InputFault
 from meterd.metrics.operations import ACROSS
+from meterd.metrics.resource_types import type_named
+from meterd.metrics.resources import fields_of
+from meterd.metrics.search import Search
 from meterd.service import Service
 
 METRIC, PROMQL = "/metric/v1", "/prometheus/api/v1/query"
-NO_RESOURCE = "00000000-0000-0000-0000-000000000000"
 SECOND_US = 1_000_000
 TIMEOUT_S = 20.0  # of all rules of an alarm
 FAILED = "alarm statistics retrieval failed: "
@@ -145,17 +149,19 @@ def _message(answer: Any) -> str:
 
 
 async def check_rule(service: Service, alarm: Row) -> None:
-    """Refuse what could never be asked, by what the database answers: a stack may be waiting in its transaction. Raises Fault 400."""
+    """Refuse what could never be asked, without asking it: a stack may be waiting in its transaction. Raises Fault 400."""
     for rule in rules_of(alarm):
         if rule["type"] == BY_METRICS and not rule["metrics"]:
             raise bad_request("The rule names no metrics.")
         if rule["type"] != BY_RESOURCES:
             continue
-        context = service.context(alarm["project_id"], alarm["user_id"])
-        path = f"{METRIC}/search/resource/{quote(rule['resource_type'], safe='')}?limit=1"
-        search = decoded(rule["query"].encode())
-        if search:  # it is read and not carried out, which may take seconds
-            search = {"and": [{"=": {"id": NO_RESOURCE}}, search]}
-        status, answer = await service.apps.ask(context, "POST", path, search)
-        if status == 400:
-            raise bad_request(f"The query of the rule is refused: {_message(answer)}")
+        creator = creator_of(service.context(alarm["project_id"], alarm["user_id"]).identity)
+        try:
+            async with service.database.read() as db:
+                kind = await type_named(db, rule["resource_type"])
+            if search := decoded(rule["query"].encode()):
+                Search(fields_of(kind, creator, service.now_us() * 1000)).condition(search)
+        except Fault as fault:
+            if fault.status == 400:  # a type may still be made
+                why = fault.reason if isinstance(fault, InputFault) else fault.message
+                raise bad_request(f"The query of the rule is refused: {why}") from None

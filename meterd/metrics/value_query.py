@@ -28,7 +28,7 @@ def _node(node: Any, path: Path, count: list[int]) -> None:
     if len(path) > 2 * DEPTH_MAX or count[0] > NODES_MAX:
         raise InputFault(f"more than {DEPTH_MAX} levels or {NODES_MAX} conditions", path[:4])
     if isinstance(node, (int, float)) and not isinstance(node, bool) and path:
-        if not math.isfinite(node) or abs(node) >= 1 << 63:
+        if abs(node) >= 1 << 63 or not math.isfinite(node):
             raise wrong_value("expected float", path)
         return
     if not isinstance(node, dict):

@@ -18,6 +18,7 @@ from meterd.samples.question import Figures, Newest, Summed
 
 POINTS_MAX = 10_000_000  # that statistics are made of
 ROWS_MAX = 10_000  # of statistics
+PERIOD_COST = 100  # one takes as long as so many points, and each point may have its own
 
 
 async def newest(points: Points, request: Any) -> list[tuple[int, str, float]]:
@@ -47,7 +48,8 @@ async def statistics(points: Points, request: Any) -> list[tuple[int, int, Figur
     found: dict[tuple[int, int], Figures] = {}
     async for group, one in _each(points, asked):
         periods = _periods(one, origin_ns, asked.period_ns)
-        for start_ns, figures in await aside(len(one.values), list, periods):
+        size = len(one.values) * (PERIOD_COST if asked.period_ns else 1)
+        for start_ns, figures in await aside(size, list, periods):
             before = found.get((group, start_ns))
             found[group, start_ns] = figures if before is None else _joined(before, figures)
         _check(len(found))

@@ -158,3 +158,7 @@ def test_an_absent_daemon_is_told_as_json_unless_a_page_is_asked_for(
     path = "/resource/instance/a/metric/cpu/measures"
     reply = servers.ask("GET", path, accept=f"{accept}, */*;q=0.1")
     assert (reply.status, reply.headers["content-type"].partition(";")[0]) == (503, kind)
+
+
+def test_a_number_that_no_float_holds_is_refused(servers: GnocchiSite) -> None:
+    assert search(servers, {"=": 10**400}).status == 400

@@ -102,12 +102,13 @@ def test_a_composite_alarm_asks_for_each_of_its_rules(
 def test_a_query_that_metrics_refuse_is_refused_at_once(
     site: MeterSite, metrics: MetricAnswers
 ) -> None:
-    metrics.failure = Fault(400, "Invalid filter")
+    """Nothing is searched for that: a stack may be waiting in its transaction."""
     kind = "gnocchi_aggregation_by_resources_threshold"
     rule = threshold(metric="cpu", resource_type="instance", query='{"shape": 1}')
     reply = site.alarming("POST", "/v2/alarms", {"name": "a", "type": kind, f"{kind}_rule": rule})
     assert reply.status == 400
-    assert "Invalid filter" in reply.body["error_message"]["faultstring"]
+    assert reply.body["error_message"]["faultstring"].endswith("refused: extra keys not allowed")
+    assert metrics.asked == []
 
 
 def test_who_rests_is_not_looked_at(site: MeterSite, metrics: MetricAnswers) -> None:

@@ -11,6 +11,7 @@ from core import rows
 from core.database import Changes, Connection, happened
 from meterd.accounting import holdings
 from meterd.alarms import events
+from meterd.alarms.evaluator import Evaluator
 from meterd.alarms.event import fits
 from meterd.alarms.event_types import KINDS
 from tests.alarm_definitions import on_event
@@ -196,8 +197,17 @@ def test_an_alarm_that_waits_in_vain_says_so(
     """Until it is mended, and again when it is spoilt."""
     made = site.make_alarm(on_event(event_rule=rule))
     path = f"/v2/alarms/{made['alarm_id']}"
-    assert made["state_reason"].endswith(reason)
+
+    def after_a_look() -> str:
+        site.env.advance(60)
+        site.run(Evaluator(site.meterd).look())
+        return str(site.alarming("GET", path).body["state_reason"])
+
+    assert made["state_reason"] == "Not evaluated yet"
+    assert after_a_look().endswith(reason)
     assert site.alarming("PUT", path, on_event()).body["state_reason"] == "Not evaluated yet"
-    assert (
-        site.alarming("PUT", path, on_event(event_rule=rule)).body["state_reason"].endswith(reason)
-    )
+    assert after_a_look() == "Not evaluated yet"
+    site.alarming("PUT", path, on_event(event_rule=rule))
+    assert after_a_look().endswith(reason)
+    site.env.advance(60)
+    assert site.run(Evaluator(site.meterd).look()) == 0
