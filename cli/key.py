@@ -10,12 +10,13 @@ from typing import Any, NamedTuple, TypeVar
 
 import click
 
-from cli.keys import rotated
+from cli.keys import require_keeper_of_keys
 from cli.options import data_option, json_option
 from cli.rebalance import ask_cluster
 from core import keyring
 from core.errors import Conflict
 from core.installation import Installation
+from core.real import RealEnv
 from proxy.encryption.master import KEPT_MAX, FileMasters, NamedKey, StoredKeys
 from proxy.encryption.seal import DEFAULT
 from proxy.store.cluster import Cluster
@@ -57,8 +58,9 @@ def rotate(data: Path, name: str) -> None:
         click.echo(f"key {name} has {len(made.versions)} versions now")
         return
     installation = Installation(data)
+    require_keeper_of_keys(installation)
     FileMasters(installation.object_keys).current()  # a cloud that has never started has none
-    number = rotated(installation, installation.object_keys, KEPT_MAX)
+    number = keyring.rotate(installation.object_keys, RealEnv(), KEPT_MAX)
     click.echo(f"version {number} of the cloud's own key seals now; none is removed")
 
 

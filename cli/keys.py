@@ -34,17 +34,17 @@ def rotate(data: Path, *, keep: int) -> None:
     Running services notice within seconds, on all nodes. Tokens sealed by a key that is still kept go on counting.
     """
     installation = Installation(data)
-    primary = rotated(installation, installation.keys, keep)
+    require_keeper_of_keys(installation)
+    primary = keyring.rotate(installation.keys, RealEnv(), keep)
     click.echo(f"key {primary} seals tokens now; {len(rows(installation))} keys are kept")
 
 
-def rotated(installation: Installation, directory: Path, kept: int) -> int:
-    """Rotate keys of a cloud, which reach its other nodes by themselves. Raises Refused on a node that is not the keeper."""
+def require_keeper_of_keys(installation: Installation) -> None:
+    """Keys of a cloud are rotated on one node, and reach the others by themselves. Raises Refused on those."""
     if installation.config().cluster_listen is not None:
         from noded.keeper import require_keeper  # much to load, for a rare day
 
         require_keeper(installation)
-    return keyring.rotate(directory, RealEnv(), kept)
 
 
 @keys.command("list")
