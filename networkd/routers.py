@@ -13,6 +13,7 @@ from core.database import Connection
 from core.rows import Row
 from networkd import networks, ports, quarantine, serving
 from networkd.addresses import Asking, Choice, overlap
+from networkd.changing import changing
 from networkd.fault import NetworkFault, absent, bad, in_use
 from networkd.ports import GATEWAY, INTERFACE, Wish
 from networkd.service import Service
@@ -229,8 +230,9 @@ async def add_port(db: Connection, service: Service, row: Row, given: Row) -> li
         "allowed_address_pairs": [],
         "status": PortEvent.BOUND.value.to,
     }
-    await rows.update(db, ports.TABLE, given["id"], columns)
-    await ports.put_groups(db, given["id"], [])
+    async with changing(db, service, "port", given["id"]):  # it leaves its groups, and its host
+        await rows.update(db, ports.TABLE, given["id"], columns)
+        await ports.put_groups(db, given["id"], [])
     await serving.schedule_router(db, service, row["id"])
     return [choice.subnet_id for choice in choices]
 

@@ -239,6 +239,20 @@ def test_no_host_misses_a_change_for_long(site: NetworkSite, seed: int) -> None:
     act_and_look(site, seed, 400)
 
 
+def test_a_port_that_becomes_a_routers_leaves_its_groups_everywhere(site: NetworkSite) -> None:
+    """A host that has nothing else of its network has let its address in."""
+    for host in HOSTS:
+        site.host(host)
+    (near, _), (far, _) = (site.network(f"10.{number}.0.0/24") for number in range(2))
+    own = {"project_id": site.identity("demo").project_id, "device_owner": "compute:nova"}
+    site.make("port", who="admin", network_id=far["id"], **own, **{"binding:host_id": "node3"})
+    port, router = site.make("port", network_id=near["id"]), site.make("router")
+    before = look(site, "node3")
+    site.admin("PUT", f"/routers/{router['id']}/add_router_interface", {"port_id": port["id"]})
+    assert look(site, "node3").state.members != before.state.members
+    assert concerned(site, before)
+
+
 def test_only_hosts_that_know_a_thing_hear_of_it(site: NetworkSite) -> None:
     """A name concerns nobody, a port the hosts of its network and those that let its group in, a router its own and its networks'."""
     for host in HOSTS:
