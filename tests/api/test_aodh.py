@@ -10,13 +10,11 @@ from collections import Counter
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import cast
 
 import pytest
 
 from tests import installing, tempest_run
 from tests.meter_site import MeterSite
-from tests.metric_answers import MetricAnswers
 from tests.served_site import ServedSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -63,10 +61,6 @@ def test_aodhs_live_suite(served: ServedSite, tools: Path, tmp_path: Path) -> No
 
 def test_aodhs_own_client(served: ServedSite, tools: Path, tmp_path: Path) -> None:
     """Its functional tests: the `aodh` command with every type of alarm."""
-    site = cast(MeterSite, served.site)
-    answers = MetricAnswers(site).apps
-    site.apps |= answers
-    site.service.apps.add(*answers.values())
     config, auth = tmp_path / "clouds.yaml", dict[str, str]()
     for name in ("auth_url", "username", "password", "project_name"):
         auth[name] = served.env[f"OS_{name.upper()}"]

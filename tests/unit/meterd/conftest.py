@@ -10,7 +10,7 @@ import pytest
 from tests.databases import USUAL
 from tests.gnocchi_site import GnocchiSite
 from tests.meter_site import MeterSite
-from tests.metric_answers import MetricAnswers
+from tests.watched_metrics import WatchedMetrics
 
 
 @pytest.fixture(scope="session")
@@ -29,14 +29,11 @@ def site(shared_meters: MeterSite) -> Iterator[MeterSite]:
 
 
 @pytest.fixture
-def metrics(site: MeterSite) -> Iterator[MetricAnswers]:
+def metrics(site: MeterSite) -> Iterator[WatchedMetrics]:
     """Statistics as a test wants them."""
-    apps = site.service.apps._apps
-    before, answers = dict(apps), MetricAnswers(site)
-    apps |= answers.apps
-    yield answers
-    apps.clear()
-    apps |= before
+    watched = WatchedMetrics(site)
+    yield watched
+    watched.close()
 
 
 @pytest.fixture(params=USUAL)

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from core import rows
-from core.api.fault import Fault
+from core.errors import Unavailable
 from meterd.alarms import alarms, evaluator
 from meterd.alarms.evaluator import Evaluator
 from tests.alarm_definitions import METRIC, on_event, on_metrics, threshold
 from tests.compute_site import PROJECTS
 from tests.meter_site import MeterSite
-from tests.metric_answers import MetricAnswers
+from tests.watched_metrics import WatchedMetrics
 
 DAY_S = 86_400
 
@@ -26,7 +26,7 @@ def look(site: MeterSite, alarm: dict[str, Any]) -> dict[str, Any]:
     return site.seen_alarm(alarm)
 
 
-def test_an_alarm_follows_its_metrics(site: MeterSite, metrics: MetricAnswers) -> None:
+def test_an_alarm_follows_its_metrics(site: MeterSite, metrics: WatchedMetrics) -> None:
     made = site.make_alarm(on_metrics())
     metrics.values = (10, 60, 70)
     assert look(site, made)["state"] == "alarm"
@@ -40,7 +40,7 @@ def test_an_alarm_follows_its_metrics(site: MeterSite, metrics: MetricAnswers) -
     assert json.loads(history[0]["detail"]) == {"state": "ok", "transition_reason": told}
 
 
-def test_metrics_are_asked_for_the_alarms_project(site: MeterSite, metrics: MetricAnswers) -> None:
+def test_metrics_are_asked_for_the_alarms_project(site: MeterSite, metrics: WatchedMetrics) -> None:
     """One period more than is compared, as the last may not be complete."""
     site.make_alarm(on_metrics({"aggregation_method": "rate:mean"}))
     site.look_at_alarms()
@@ -51,27 +51,28 @@ def test_metrics_are_asked_for_the_alarms_project(site: MeterSite, metrics: Metr
     assert (query["granularity"], query["needed_overlap"]) == ("60", "0")
 
 
-def test_a_resource_is_asked_for_by_its_name(site: MeterSite, metrics: MetricAnswers) -> None:
+def test_a_resource_is_asked_for_by_its_name(site: MeterSite, metrics: WatchedMetrics) -> None:
     kind = "gnocchi_resources_threshold"
-    rule = threshold(metric="cpu", resource_id="a/b?c", resource_type="instance")
+    metrics.add_server("a#b?c")
+    rule = threshold(metric="cpu", resource_id="a#b?c", resource_type="instance")
     made = site.make_alarm({"name": "a", "type": kind, f"{kind}_rule": rule})
     metrics.values = (1, 2)
     assert look(site, made)["state"] == "ok"
-    assert metrics.asked[-1][0] == "/metric/v1/resource/generic/a%2Fb%3Fc/metric/cpu/measures"
+    assert metrics.asked[-1][0] == "/metric/v1/resource/generic/a%23b%3Fc/metric/cpu/measures"
 
 
 @pytest.mark.parametrize(
-    ("failure", "reason"),
+    ("name", "reason"),
     [
-        (Fault(404, "Unknown metrics"), "At least of metrics in"),
-        (Fault(503, "The disk rests."), "retrieval failed: The disk rests. (HTTP 503)"),
+        (METRIC.replace("4", "5"), "At least of metrics in"),
+        (METRIC, "retrieval failed: The disk rests. (HTTP 503)"),
     ],
 )
 def test_what_cannot_be_asked_is_the_reason_why_nothing_is_known(
-    site: MeterSite, metrics: MetricAnswers, failure: Fault, reason: str
+    site: MeterSite, metrics: WatchedMetrics, name: str, reason: str
 ) -> None:
-    made = site.make_alarm(on_metrics(state="ok"))
-    metrics.failure = failure
+    made = site.make_alarm(on_metrics({"metrics": [name]}, state="ok"))
+    metrics.values, metrics.failure = (10, 20), Unavailable("Away", "The disk rests.")
     shown = look(site, made)
     assert shown["state"] == "insufficient data"
     assert reason in shown["state_reason"]
@@ -83,24 +84,30 @@ def test_an_alarm_without_metrics_says_so(site: MeterSite) -> None:
 
 
 def test_a_composite_alarm_asks_for_each_of_its_rules(
-    site: MeterSite, metrics: MetricAnswers
+    site: MeterSite, metrics: WatchedMetrics
 ) -> None:
     search = json.dumps({"=": {"server_group": "one"}})
     kind = "gnocchi_aggregation_by_resources_threshold"
     first = threshold(type=kind, metric="cpu", resource_type="instance", query=search)
-    second = {"type": "prometheus", "query": "up", "threshold": 5, "comparison_operator": "gt"}
+    second = {
+        "type": "prometheus",
+        "query": "vector(20)",
+        "threshold": 5,
+        "comparison_operator": "gt",
+    }
     rule = {"or": [first, second]}
+    metrics.add_server("web", "one")
     metrics.values = (10, 20)
     made = site.make_alarm({"name": "a", "type": "composite", "composite_rule": rule})
     metrics.asked.clear()
     assert look(site, made)["state"] == "alarm"
     (_, _, body, _), (path, query, _, _) = metrics.asked
     assert body["search"] == {"=": {"server_group": "one"}}
-    assert (path, query["query"]) == ("/prometheus/api/v1/query", "up")
+    assert (path, query["query"]) == ("/prometheus/api/v1/query", "vector(20)")
 
 
 def test_a_query_that_metrics_refuse_is_refused_at_once(
-    site: MeterSite, metrics: MetricAnswers
+    site: MeterSite, metrics: WatchedMetrics
 ) -> None:
     """Nothing is searched for that: a stack may be waiting in its transaction."""
     kind = "gnocchi_aggregation_by_resources_threshold"
@@ -111,7 +118,7 @@ def test_a_query_that_metrics_refuse_is_refused_at_once(
     assert metrics.asked == []
 
 
-def test_who_rests_is_not_looked_at(site: MeterSite, metrics: MetricAnswers) -> None:
+def test_who_rests_is_not_looked_at(site: MeterSite, metrics: WatchedMetrics) -> None:
     never = {"name": "never", "start": "0 0 31 2 *", "duration": 60}
     for given in (on_metrics(enabled=False), on_metrics(time_constraints=[never]), on_event()):
         site.make_alarm(given)
@@ -120,7 +127,7 @@ def test_who_rests_is_not_looked_at(site: MeterSite, metrics: MetricAnswers) -> 
 
 
 def test_a_clock_that_was_ahead_keeps_no_alarm_silent(
-    site: MeterSite, metrics: MetricAnswers
+    site: MeterSite, metrics: WatchedMetrics
 ) -> None:
     made, day_s = site.make_alarm(on_metrics()), 86_400
     metrics.values = (10, 20)
@@ -155,7 +162,9 @@ def test_what_fails_in_looking_at_alarms_ends_no_process(
     site.run(run())
 
 
-def test_the_same_is_asked_once_for_several_alarms(site: MeterSite, metrics: MetricAnswers) -> None:
+def test_the_same_is_asked_once_for_several_alarms(
+    site: MeterSite, metrics: WatchedMetrics
+) -> None:
     """A group has one for much and one for little load."""
     high = site.make_alarm(on_metrics())
     low = site.make_alarm(on_metrics({"comparison_operator": "lt"}))
@@ -165,7 +174,7 @@ def test_the_same_is_asked_once_for_several_alarms(site: MeterSite, metrics: Met
     assert [site.seen_alarm(one)["state"] for one in (high, low)] == ["alarm", "ok"]
 
 
-def test_an_alarm_is_taken_by_one_process(site: MeterSite, metrics: MetricAnswers) -> None:
+def test_an_alarm_is_taken_by_one_process(site: MeterSite, metrics: WatchedMetrics) -> None:
     """Another one finds nothing that is due; and who waits too long for metrics leaves what has been changed meanwhile."""
     made = site.make_alarm(on_metrics())
     metrics.values, seen = (60, 70), list[int]()
@@ -185,13 +194,13 @@ def test_an_alarm_is_taken_by_one_process(site: MeterSite, metrics: MetricAnswer
 
 
 def test_who_has_many_slow_alarms_keeps_only_his_own_waiting(
-    site: MeterSite, metrics: MetricAnswers, monkeypatch: pytest.MonkeyPatch
+    site: MeterSite, metrics: WatchedMetrics, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """They are looked at in turns, and what has not been begun in time is due still."""
     monkeypatch.setattr(evaluator, "LOOK_S", 0.3)
     monkeypatch.setattr(evaluator, "AT_ONCE", 20)
-    many = [site.make_alarm(on_metrics({"metrics": [f"metric-{at}"]})) for at in range(40)]
-    one = site.make_alarm(on_metrics(), who="other")
+    many = [site.make_alarm(on_metrics({"metrics": [metrics.add_metric()]})) for _ in range(40)]
+    one = site.make_alarm(on_metrics({"metrics": [metrics.add_metric("other")]}), who="other")
 
     async def slowly() -> None:
         if metrics.asked[-1][3] == PROJECTS["demo"]:

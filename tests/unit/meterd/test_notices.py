@@ -5,18 +5,19 @@ from __future__ import annotations
 import json
 import logging
 from collections.abc import Iterator
+from itertools import accumulate
 from typing import Any
 
 import pytest
 
-from core.api.fault import Fault
+from core.errors import Unavailable
 from meterd.alarms.notice import NOT_ALLOWED
 from tests.alarm_definitions import on_metrics
 from tests.compute_below import IMAGE, NETWORK
 from tests.compute_site import PROJECTS
 from tests.meter_site import MeterSite
-from tests.metric_answers import MetricAnswers
 from tests.stack_site import resource, template_of
+from tests.watched_metrics import WatchedMetrics
 from tests.webhook import Webhook
 
 HIGH, LOW = (60, 70), (10, 20)
@@ -37,7 +38,7 @@ def failures(site: MeterSite, made: dict[str, Any]) -> list[Any]:
 
 
 def test_a_webhook_hears_of_a_change(
-    site: MeterSite, metrics: MetricAnswers, webhook: Webhook
+    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """Once, with the words that Aodh has."""
     url = f"{webhook.url}/up?a=b"
@@ -61,7 +62,7 @@ def test_a_webhook_hears_of_a_change(
 
 
 def test_an_alarm_that_repeats_is_told_each_minute(
-    site: MeterSite, metrics: MetricAnswers, webhook: Webhook
+    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     site.make_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
     metrics.values = HIGH
@@ -71,7 +72,7 @@ def test_an_alarm_that_repeats_is_told_each_minute(
 
 
 def test_who_does_not_answer_is_told_again_and_the_others_are_not(
-    site: MeterSite, metrics: MetricAnswers, webhook: Webhook
+    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     urls = [f"{webhook.url}/a", f"{webhook.url}/b"]
     site.make_alarm(on_metrics(alarm_actions=urls))
@@ -82,7 +83,7 @@ def test_who_does_not_answer_is_told_again_and_the_others_are_not(
 
 
 def test_what_cannot_be_said_is_given_up_in_the_end(
-    site: MeterSite, metrics: MetricAnswers, webhook: Webhook
+    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """A state that goes on is not announced again and again meanwhile."""
     made = site.make_alarm(on_metrics(alarm_actions=[webhook.url], repeat_actions=True))
@@ -97,7 +98,7 @@ def test_what_cannot_be_said_is_given_up_in_the_end(
 
 
 def test_changes_are_told_in_their_order(
-    site: MeterSite, metrics: MetricAnswers, webhook: Webhook
+    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """The next one waits until the one before has been heard."""
     urls = [webhook.url]
@@ -111,7 +112,7 @@ def test_changes_are_told_in_their_order(
 
 
 def test_nobody_is_redirected_into_the_cloud(
-    site: MeterSite, metrics: MetricAnswers, webhook: Webhook
+    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """A redirect is an answer like any other: it is not followed, and not asked for again."""
     made = site.make_alarm(on_metrics(alarm_actions=[webhook.url]))
@@ -124,7 +125,7 @@ def test_nobody_is_redirected_into_the_cloud(
 
 def test_a_name_that_leads_inside_is_not_asked(
     site: MeterSite,
-    metrics: MetricAnswers,
+    metrics: WatchedMetrics,
     monkeypatch: pytest.MonkeyPatch,
     caplog: pytest.LogCaptureFixture,
 ) -> None:
@@ -144,7 +145,7 @@ def test_a_name_that_leads_inside_is_not_asked(
 
 
 def test_operators_allow_networks_while_the_cloud_runs(
-    site: MeterSite, metrics: MetricAnswers, webhook: Webhook
+    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """And forbid them again, which the owner of an alarm that repeats is told once."""
     given = on_metrics(alarm_actions=[webhook.url], repeat_actions=True)
@@ -162,22 +163,29 @@ def test_operators_allow_networks_while_the_cloud_runs(
 
 
 def test_an_alarm_that_was_blind_says_so_and_tells_anew(
-    site: MeterSite, metrics: MetricAnswers, webhook: Webhook
+    site: MeterSite, metrics: WatchedMetrics, webhook: Webhook
 ) -> None:
     """Each change once, however long the numbers are away: nobody knows what was in between."""
     urls = [webhook.url]
     site.make_alarm(on_metrics(alarm_actions=urls, insufficient_data_actions=urls))
     metrics.values = HIGH
-    for failure in (None, Fault(503, "Away."), Fault(503, "Still away."), None, None):
+    for failure in (
+        None,
+        Unavailable("Away", "Away."),
+        Unavailable("Away", "Still away."),
+        None,
+        None,
+    ):
         metrics.failure = failure
         site.look_at_alarms()
     assert [told["current"] for _, told in webhook.told] == ["alarm", "insufficient data", "alarm"]
 
 
 def test_a_line_is_written_for_administrators(
-    site: MeterSite, metrics: MetricAnswers, caplog: pytest.LogCaptureFixture
+    site: MeterSite, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
 ) -> None:
-    site.make_alarm(on_metrics(alarm_actions=["log://"]), who="admin")
+    own = {"metrics": [metrics.add_metric("admin")]}
+    site.make_alarm(on_metrics(own, alarm_actions=["log://"]), who="admin")
     metrics.values = HIGH
     with caplog.at_level(logging.INFO):
         site.look_at_alarms()
@@ -209,7 +217,7 @@ def by_right(site: MeterSite, name: str) -> str:
 
 
 def test_a_policy_hears_the_owner_of_an_alarm(
-    site: MeterSite, metrics: MetricAnswers, caplog: pytest.LogCaptureFixture
+    site: MeterSite, metrics: WatchedMetrics, caplog: pytest.LogCaptureFixture
 ) -> None:
     """And nothing of him when he has left the project."""
     site.make(group())
@@ -237,12 +245,13 @@ def alarm_of(policy: str, comparison: str) -> dict[str, Any]:
     return resource(kind, **rule, alarm_actions=actions, evaluation_periods=2)
 
 
-def test_a_stack_grows_and_shrinks_with_its_load(site: MeterSite, metrics: MetricAnswers) -> None:
+def test_a_stack_grows_and_shrinks_with_its_load(site: MeterSite, metrics: WatchedMetrics) -> None:
     """All in one template, over real servers on fake hosts; the alarms go with the stack."""
     site.make(group(high=alarm_of("up", "gt"), low=alarm_of("down", "lt")))
     assert site.told() == {"size": 1}
+    metrics.add_server("web", site.row()["id"])
     for values, size in ((HIGH, 2), (HIGH, 3), (HIGH, 3), (LOW, 2), (LOW, 1)):
-        metrics.values = values
+        metrics.values = list(accumulate(values, initial=0))
         site.look_at_alarms()
         assert site.made()["stack_status"] in {"CREATE_COMPLETE", "UPDATE_COMPLETE"}
         assert site.told() == {"size": size}

@@ -8,8 +8,8 @@ from typing import Any
 from tests.alarm_definitions import METRIC
 from tests.compute_below import IMAGE, NETWORK
 from tests.meter_site import MeterSite
-from tests.metric_answers import MetricAnswers
 from tests.stack_site import resource, template_of
+from tests.watched_metrics import WatchedMetrics
 
 METHOD = {"aggregation_method": "mean", "threshold": 5}
 OF_ONE = {"metric": "cpu", "resource_id": "a", "resource_type": "instance", **METHOD}
@@ -41,7 +41,7 @@ def seen(site: MeterSite) -> dict[str, dict[str, Any]]:
 
 
 def test_alarms_of_every_type_are_made_changed_and_removed(
-    site: MeterSite, metrics: MetricAnswers
+    site: MeterSite, metrics: WatchedMetrics
 ) -> None:
     """A change leaves the state as it is."""
     assert site.make(template())["stack_status"] == "CREATE_COMPLETE"
@@ -59,7 +59,7 @@ def test_alarms_of_every_type_are_made_changed_and_removed(
     assert seen(site) == {}
 
 
-def test_alarms_of_a_suspended_stack_rest(site: MeterSite, metrics: MetricAnswers) -> None:
+def test_alarms_of_a_suspended_stack_rest(site: MeterSite, metrics: WatchedMetrics) -> None:
     site.make(template())
     for action, enabled in (("suspend", False), ("resume", True)):
         site.stack("POST", f"{site.path()}/actions", {action: None})

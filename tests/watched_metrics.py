@@ -1,0 +1,99 @@
+"""The Metric and Prometheus APIs of a site, with a note of what alarms ask them and with the points that a test wants."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Any
+from urllib.parse import parse_qsl
+
+from core import rows
+from core.errors import RingstackError
+from core.http_message import Request, Response
+from core.service_calls import CALLER
+from meterd import tables
+from meterd.contract import Incoming
+from tests.alarm_definitions import METRIC
+from tests.meter_site import MeterSite
+
+POLICY = {"archive_policy_name": "medium"}
+MINUTE_NS = 60 * 10**9
+
+
+class WatchedMetrics:
+    """`METRIC`, and all metrics that are made here, have `values` in the last minutes whenever somebody asks, the oldest first.
+
+    With a `failure` the meter daemon raises that. `meanwhile` happens before an answer.
+    """
+
+    def __init__(self, site: MeterSite) -> None:
+        self.values: Sequence[float] = ()
+        self.failure: RingstackError | None = None
+        self.meanwhile: Callable[[], Awaitable[None]] | None = None
+        self.asked: list[tuple[str, dict[str, str], Any, str]] = []
+        self._site = site
+        self._resources: list[str] = []
+        self._ids = [METRIC]
+        site.run(self._rename(site.metric("POST", "/v1/metric", POLICY).body["id"]))
+        self._apps: dict[str, Any] = site.service.apps._apps
+        self._apps |= dict.fromkeys(("/metric", "/prometheus"), self)
+        self._read = site.points.read
+        site.points.read = self._read_unless_away  # type: ignore[method-assign]
+
+    async def _rename(self, name: str) -> None:
+        async with self._site.database.write() as db:
+            await rows.update(db, tables.metric, name, {"id": METRIC})
+
+    def add_metric(self, who: str = "demo") -> str:
+        """Id of another one."""
+        self._ids.append(self._site.metric("POST", "/v1/metric", POLICY, who=who).body["id"])
+        return self._ids[-1]
+
+    def add_server(self, name: str, group: str = "") -> None:
+        """A resource with the metric `cpu`."""
+        given = dict.fromkeys(("flavor_id", "flavor_name", "host", "display_name"), "x")
+        given |= {"id": name, "server_group": group}
+        made = self._site.metric(
+            "POST", "/v1/resource/instance", given | {"metrics": {"cpu": POLICY}}
+        )
+        assert made.status == 201, made
+        self._resources.append(made.body["id"])
+        self._ids.append(made.body["metrics"]["cpu"])
+
+    async def handle(self, request: Request) -> Response:
+        """What an alarm asks."""
+        data = await request.body.read_all(1 << 20)
+        query, project_id = dict(parse_qsl(request.query)), request.context[CALLER].project_id
+        self.asked.append((request.path, query, json.loads(data or b"null"), project_id))
+        if self.meanwhile is not None:
+            await self.meanwhile()
+        await self._write()
+        again = Request(request.method, request.path, request.query, request.headers)
+        again.context |= request.context
+        again.body.length = len(data)
+        again.body.feed(data)
+        again.body.finish()
+        return await self._site.apps["/" + request.path.split("/")[1]].handle(again)
+
+    async def _write(self) -> None:
+        service = self._site.meterd
+        last_ns = service.now_us() * 1000 - 10**9
+        times = [last_ns - ago * MINUTE_NS for ago in reversed(range(len(self.values)))]
+        await service.measures.forget(self._ids)
+        points = Incoming(times, list(map(float, self.values)), 86_400)
+        await service.measures.write(dict.fromkeys(self._ids, points) if times else {})
+
+    async def _read_unless_away(self, *given: Any) -> Any:
+        if self.failure is not None:
+            raise self.failure
+        return await self._read(*given)
+
+    def close(self) -> None:
+        """Leave the site as it was."""
+        site = self._site
+        del site.points.read
+        self._apps |= {prefix: site.apps[prefix] for prefix in ("/metric", "/prometheus")}
+        for name in self._ids:
+            site.metric("DELETE", f"/v1/metric/{name}", who="admin")
+        for name in self._resources:
+            site.metric("DELETE", f"/v1/resource/generic/{name}")
