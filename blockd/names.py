@@ -16,6 +16,7 @@ from blockd.service import Service
 from blockd.tables import unmanaged
 from core import rows
 from core.api.context import RequestContext
+from core.api.fault import bad_request
 from core.database import Connection
 from core.errors import NotFound, Unavailable
 from core.jobs.attempt import confirm
@@ -24,6 +25,7 @@ from core.service_identity import is_service
 
 CHANGE_S = 600
 ENGINE = ("engine_id", "engine_snapshot_id")
+ASIDE = ("volume.tidy", "volume.unpin", "volume.unstick")  # jobs that leave contents alone
 TABLES = (volumes.TABLE, unmanaged.unmanaged)
 
 
@@ -56,6 +58,30 @@ async def _read(db: Connection, engine_id: str, *kinds: str) -> list[Row]:
     making = sa.select(table.c.parameters).where(table.c.kind.in_(kinds))
     asked = [row["parameters"] for row in await rows.rows(db, making)]
     return [one for one in asked if one.get("engine_id") == engine_id]
+
+
+async def worked_on(db: Connection, volume: Row) -> bool:
+    """Whether a job has still to read or change what a volume holds, whatever its status says."""
+    table = work.TABLE
+    named = sa.or_(
+        table.c.subject_id == volume["id"],
+        table.c.kind.in_((work.CREATE, work.COPY, "backup.create", "backup.restore")),
+    )
+    for job in await rows.rows(db, sa.select(table).where(named, table.c.kind.not_in(ASIDE))):
+        asked = job["parameters"]
+        if volume["id"] in {job["subject_id"], asked.get("volume_id")}:
+            return True
+        if asked.get("source") == "volume" and asked["engine_id"] == volume["engine_id"]:
+            return True
+    return False
+
+
+async def check_free_to_leave(db: Connection, volume: Row) -> None:
+    """A volume stays its project's while jobs are at it: they would read, or overwrite, what its next owner writes. Raises Fault 400."""
+    if await worked_on(db, volume):
+        raise bad_request(
+            f"Invalid volume: {volume['id']} is still being copied, backed up or changed."
+        )
 
 
 async def patience_s(db: Connection, engine_id: str) -> int:

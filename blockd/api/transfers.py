@@ -10,7 +10,7 @@ import hmac
 from collections.abc import Sequence
 from typing import Any
 
-from blockd import quotas, snapshots, volumes
+from blockd import names, quotas, snapshots, volumes
 from blockd.api.paths import both, links
 from blockd.api.shape import NAME, flag, one, stripped, truth, uuid
 from blockd.fault import absent
@@ -144,6 +144,7 @@ class Transfers:
                 raise bad_request("A volume in a group cannot be transferred.")
             if await volumes.attachments_of(db, volume["id"]):
                 raise bad_request(f"Volume {volume['id']} is being attached.")
+            await names.check_free_to_leave(db, volume)
             alone = truth(given.get("no_snapshots", False)) or call.microversion < (3, 55)
             pins = await volumes.snapshots_of(db, volume["id"])
             check_whole(pins)
@@ -199,11 +200,12 @@ class Transfers:
         check_whole(pins)
         if row["no_snapshots"] and pins:
             raise bad_request("The volume has snapshots, which are not part of the offer.")
-        names = await quotas.type_names(db)
+        await names.check_free_to_leave(db, volume)
+        type_name = (await quotas.type_names(db)).get(volume["volume_type_id"], "")
         size = volume["size"] + sum(pin["size"] for pin in pins)
         wanted = {"volumes": 1, "gigabytes": size, "snapshots": len(pins)}
         if project_id != volume["project_id"]:
-            await quotas.check(db, project_id, wanted, names.get(volume["volume_type_id"], ""))
+            await quotas.check(db, project_id, wanted, type_name)
         owner = {"project_id": project_id, "user_id": user_id}
         since = {"owned_us": self._service.now_us()}
         await volumes.begin(db, self._service, volume, VolumeEvent.OFFER_OVER, **owner, **since)

@@ -69,6 +69,32 @@ def test_a_copy_is_of_the_volume_as_it_was_when_it_was_promised(site: BlockSite,
     assert left == ({pin} if pin else set())
 
 
+@pytest.mark.parametrize("way", ["transfer", "unmanage"])
+@pytest.mark.parametrize("what", ["copy", "backup", "upload"])
+def test_a_volume_stays_its_projects_until_what_was_promised_of_it_is_made(
+    site: BlockSite, what: str, way: str
+) -> None:
+    """That would have what the next owner writes. The job says so, not a status, which an administrator may have set."""
+    source = site.make("volume", size=1)["id"]
+
+    def give_away() -> int:
+        if way == "unmanage":
+            return act(site, source, "os-unmanage", who="admin")
+        return site.call("POST", "/volume-transfers", {"transfer": {"volume_id": source}}).status
+
+    site.settles = False
+    if what == "copy":
+        begin(site, "volume", source_volid=source)
+    elif what == "backup":
+        begin(site, "backup", volume_id=source)
+    else:
+        assert act(site, source, "os-volume_upload_image", image_name="i") == 202
+    assert act(site, source, "os-reset_status", who="admin", status="available") == 202
+    assert give_away() == 400
+    site.settle()
+    assert give_away() == 202
+
+
 def test_a_volume_of_a_snapshot_is_made_though_that_is_deleted(site: BlockSite) -> None:
     """It was promised before."""
     source = site.make("volume", size=1)["id"]
