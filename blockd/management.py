@@ -25,7 +25,7 @@ from core.rows import Row
 from volume.port import SnapshotInfo, VolumeInfo
 
 TABLE = unmanaged.unmanaged
-INTERNAL = ("copy-", "upload-", "backup-")
+INTERNAL = ("copy-", "upload-", "backup-", "restore-")
 NAME_KEYS = ("source-name", "source-id")
 
 

@@ -42,10 +42,11 @@ VIEWS: Mapping[str, str] = {
         SELECT p.volume_id, p.id AS pin, substr(p.id, instr(p.id, '-') + 1) AS for_id
         FROM seen.pin p JOIN seen.data d ON d.id = p.volume_id
         WHERE d.service = 'block-storage' AND substr(p.id, 1, instr(p.id, '-'))
-        IN ('copy-', 'upload-', 'backup-')""",
+        IN ('copy-', 'upload-', 'backup-', 'restore-')""",
 }
 
 BUSY = """
+    SELECT id FROM job, seen.now WHERE deadline_us + 300000000 > us UNION
     SELECT subject_id FROM job, seen.now WHERE deadline_us + 300000000 > us UNION
     SELECT value FROM job, seen.now, json_tree(parameters)
     WHERE type = 'text' AND deadline_us + 300000000 > us"""

@@ -1,7 +1,8 @@
 """Backups filled, restored and removed.
 
 A backup reads a frozen position of the volume. An increment reads only what differs from the position of its parent
-while that is still there, and otherwise compares digests. Every chunk is verified when it is restored.
+while that is still there, and otherwise compares digests. Every chunk is verified when it is restored; a volume that is
+restored into keeps its position from before until that has ended, and goes back there when it fails.
 """
 
 from __future__ import annotations
@@ -178,7 +179,9 @@ async def restore(service: Service, work: Row) -> Finish:
         await make_empty(service, volume, kind or {"extra_specs": {}})
     else:
         await names.check_unread(service, volume["engine_id"])
-    own = f"restore {work['id']}"
+        with suppress(Conflict):  # an earlier attempt has made it
+            await service.volumes.snapshot(volume["engine_id"], _before(work))
+    own = _writer(work)
     try:
         writer = await last_writer(service.volumes, volume["engine_id"], asked.get("owner"), own)
         disk = await service.volumes.attach(volume["engine_id"], own, writer)
@@ -202,9 +205,22 @@ async def restore(service: Service, work: Row) -> Finish:
             metadata=about.metadata,
             image_metadata=about.image_metadata,
         )
+        if not asked["fresh"]:
+            engine_id = volume["engine_id"]
+            await queue.follow(db, service, work, "volume.unpin", engine_id, pin=_before(work))
         await names.leave(db, service, work, volume["engine_id"])  # removed meanwhile, by force
 
     return finish
+
+
+def _before(work: Row) -> str:
+    """The position of a volume before a restore wrote to it. Pure."""
+    return f"restore-{work['id']}"
+
+
+def _writer(work: Row) -> str:
+    """For whom a volume is attached that is restored into. Pure."""
+    return f"restore {work['id']}"
 
 
 async def pour(service: Service, row: Row, contents: Manifest, disk: Disk, *, fresh: bool) -> None:
@@ -224,14 +240,34 @@ async def pour(service: Service, row: Row, contents: Manifest, disk: Disk, *, fr
 
 
 async def on_restore_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The volume is in error; the backup is as before."""
+    """The backup is as before; the volume is in error, once it has again what it had."""
     asked = work["parameters"]
-    event = VolumeEvent.NOT_CREATED if asked["fresh"] else VolumeEvent.NOT_RESTORED
     await backups.move(db, service, work["subject_id"], BackupEvent.RESTORED)
-    await volumes.move(db, service, asked["volume_id"], event)
-    if asked["fresh"]:  # it may have been removed, by force, before its data was made
+    if asked["fresh"]:
+        await volumes.move(db, service, asked["volume_id"], VolumeEvent.NOT_CREATED)
+        # it may have been removed, by force, before its data was made
         await names.leave(db, service, work, asked["volume_id"])
+    elif volume := await rows.by_id(db, volumes.TABLE, asked["volume_id"]):
+        back = {"engine_id": volume["engine_id"], "pin": _before(work), "own": _writer(work)}
+        await queue.follow(
+            db, service, work, "volume.put_back", volume["id"], owner=asked.get("owner"), **back
+        )
     await messages.tell(db, service, work, f"restore backup:{reason}")
+
+
+async def put_back(service: Service, work: Row) -> Finish:
+    """Undo what a restore that failed has written, and cut off whoever is still at that."""
+    asked = work["parameters"]
+    engine_id, pin, own = asked["engine_id"], asked["pin"], asked["own"]
+    with suppress(NotFound, WrittenSince):  # it never began, or the volume is in other hands
+        writer = await last_writer(service.volumes, engine_id, asked["owner"], own)
+        await service.volumes.revert(engine_id, pin, writer, own)
+
+    async def finish(db: Connection) -> None:
+        await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_RESTORED)
+        await queue.follow(db, service, work, "volume.unpin", engine_id, pin=pin)
+
+    return finish
 
 
 async def delete(service: Service, work: Row) -> Finish:
@@ -274,5 +310,6 @@ async def on_delete_failure(service: Service, db: Connection, work: Row, reason:
 HANDLERS = {
     "backup.create": JobHandler(create, on_create_failure),
     "backup.restore": JobHandler(restore, on_restore_failure),
+    "volume.put_back": JobHandler(put_back),
     "backup.delete": JobHandler(delete, on_delete_failure),
 }

@@ -129,6 +129,35 @@ def test_a_damaged_backup_is_never_restored(site: BlockSite, harm: str) -> None:
     assert site.call("GET", "/messages").body["messages"] != []
 
 
+@pytest.mark.parametrize("harm", ["flip", "lose"])
+def test_a_restore_that_fails_leaves_what_the_volume_had(site: BlockSite, harm: str) -> None:
+    """Its last chunk is damaged: what the first replaced is back, and what was zeroed. No position is left, then or when all goes well."""
+    volume = site.make("volume", size=1)["id"]
+    for at in (0, 1):
+        site.write(volume, at * CHUNK, b"monday")
+    made = backup(site, volume)["id"]
+    for at in (0, 1, 100):
+        site.write(volume, at * CHUNK, b"friday")
+    objects = site.chunks.objects
+    key = next(key for key in objects if key[1].endswith("00000001"))
+    whole = objects.pop(key)
+    if harm == "flip":
+        objects[key] = b"?" + whole[1:]
+    restore(site, made, volume_id=volume)
+    for _ in range(2):
+        site.env.advance(50_000)
+        site.settle()
+    assert site.status("volume", volume) == "error_restoring"
+    assert [site.read(volume, at * CHUNK, 6) for at in (0, 1, 100)] == [b"friday"] * 3
+    objects[key] = whole
+    site.admin("POST", f"/volumes/{volume}/action", {"os-reset_status": {"status": "available"}})
+    restore(site, made, volume_id=volume)
+    assert site.read(volume, CHUNK, 6) == b"monday"
+    assert [pin.id for pin in site.run(site.volumes.describe(volume)).snapshots] == [
+        f"backup-{made}"
+    ]
+
+
 def test_a_volume_may_be_made_of_a_backup(site: BlockSite) -> None:
     """From version 3.47 on."""
     volume = site.make("volume", size=1, metadata={"kind": "garden"})["id"]
