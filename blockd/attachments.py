@@ -36,13 +36,16 @@ async def leave(db: Connection, attachment_ids: Sequence[str]) -> None:
     await rows.update_where(db, TABLE, {"status": event.to}, *coming)
 
 
-async def check_let_go(
+async def check_no_server(
     db: Connection, service: Service, context: RequestContext, *held: Row
 ) -> None:
-    """CVE-2023-2088: what a server uses is detached by Compute, not behind its back. Raises Fault 409."""
-    mine = [row["id"] for row in held if row["instance_id"] is not None]
+    """CVE-2023-2088: what a server uses is connected, completed and detached by Compute, not behind its back. Raises Fault 409.
+
+    Compute is asked about each: `instance_id` is what a client has said.
+    """
     if not context.may("service_role"):
-        await service.callbacks.notify(db, "attachment", Event.BEFORE_DELETE, mine)
+        named = [row["id"] for row in held]
+        await service.callbacks.notify(db, "attachment", Event.BEFORE_DELETE, named)
 
 
 async def get(db: Connection, attachment_id: str) -> Row:

@@ -58,7 +58,7 @@ async def check(
     held = await volumes.attachments_of(db, row["id"])
     if held and not force:
         raise bad_request(f"Volume {row['id']} is still attached, detach volume first.")
-    await attachments.check_let_go(db, service, context, *held)
+    await attachments.check_no_server(db, service, context, *held)
     if row["group_id"] is not None:
         raise bad_request(f"Volume {row['id']} belongs to a group.")
     found = await volumes.snapshots_of(db, row["id"])

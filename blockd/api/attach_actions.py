@@ -145,6 +145,7 @@ class AttachActions:
             if not shared:
                 volumes.check_status(row, "available", "attaching", "reserved")
             one = waiting[0] if waiting else await self._fresh(db, row)
+            await attachments.check_no_server(db, self._service, call, one)
             await attachments.complete(
                 db,
                 self._service,
@@ -168,7 +169,7 @@ class AttachActions:
             volumes.check_status(row, "in-use", "detaching")
             found = await volumes.attachments_of(db, row["id"])
             one = attachments.named(found, given.get("attachment_id"))
-            await attachments.check_let_go(db, self._service, call, *([one] if one else []))
+            await attachments.check_no_server(db, self._service, call, *([one] if one else []))
         await self._drop(row, one)
 
     async def _drop(self, row: Row, one: Row | None) -> None:
@@ -189,7 +190,7 @@ class AttachActions:
             one = attachments.named(found, given.get("attachment_id"))
             if one is None:
                 raise bad_request(f"Volume {row['id']} is not attached.")
-            await attachments.check_let_go(db, self._service, call, one)
+            await attachments.check_no_server(db, self._service, call, one)
         await self._drop(row, one)
 
     async def initialize(self, call: Call) -> dict[str, Any]:
@@ -208,6 +209,7 @@ class AttachActions:
                 same = [await self._fresh(db, row)]
                 await attachments.expire(db, self._service, call, same[0])
             one = same[0]
+            await attachments.check_no_server(db, self._service, call, one)
         export = await attachments.connect(self._service, row, one, connector)
         async with self._database.write() as db:
             await attachments.connected(db, self._service, one, connector, export)
@@ -221,7 +223,7 @@ class AttachActions:
             found = await volumes.attachments_of(db, row["id"])
             host = connector.get("host")
             mine = [one for one in found if host is None or one["host"] == host]
-            await attachments.check_let_go(db, self._service, call, *mine)
+            await attachments.check_no_server(db, self._service, call, *mine)
         for one in mine:
             await serving.close_export(self._service, one)
             if one["status"] != "attached":

@@ -172,6 +172,7 @@ class Attachments:
         async with self._database.read() as db:
             row = await self._row(db, call)
             volume = await volumes.get(db, row["volume_id"])
+            await attachments.check_no_server(db, self._service, call, row)
             others = await volumes.attachments_of(db, volume["id"])
         if row["status"] == "attached":
             raise bad_request("The attachment is complete: it cannot be updated.")
@@ -183,6 +184,7 @@ class Attachments:
         """It is in use."""
         async with self._database.write() as db:
             row = await self._row(db, call)
+            await attachments.check_no_server(db, self._service, call, row)
             await attachments.complete(db, self._service, row)
 
     async def delete(self, call: Call) -> dict[str, Any]:
@@ -190,7 +192,7 @@ class Attachments:
         async with self._database.read() as db:
             row = await self._row(db, call)
             await self._check_caller(call, row)
-            await attachments.check_let_go(db, self._service, call, row)
+            await attachments.check_no_server(db, self._service, call, row)
         await serving.close_export(self._service, row)
         async with self._database.write() as db:
             await attachments.remove(db, self._service, row)

@@ -275,7 +275,7 @@ class VolumeActions:
         async with self._database.read() as db:
             row = await self._row(db, call)
             found = await volumes.attachments_of(db, row["id"]) if detached else []
-            await attachments.check_let_go(db, self._service, call, *found)
+            await attachments.check_no_server(db, self._service, call, *found)
         for one_of in found:  # nobody may go on writing through what is forgotten
             await serving.close_export(self._service, one_of)
         async with self._database.write() as db:
