@@ -225,7 +225,7 @@ async def complete(db: Connection, service: Service, row: Row, **columns: Any) -
         raise absent("Volume attachment", row["id"])
     await volumes.move(db, service, row["volume_id"], VolumeEvent.ATTACHMENTS_CHANGED)
     await work.end_for(db, row["id"], "attachment.expire")
-    await work.end_for(db, row["volume_id"], "volume.unstick")
+    await work.end_for(db, row["volume_id"], "volume.unstick", work.LET_GO)
 
 
 def check_host(volume: Row, held: list[Row], host: str | None) -> None:

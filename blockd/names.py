@@ -25,7 +25,8 @@ from core.service_identity import is_service
 
 CHANGE_S = 600
 ENGINE = ("engine_id", "engine_snapshot_id")
-ASIDE = ("volume.tidy", "volume.unpin", "volume.unstick")  # jobs that leave contents alone
+# jobs that neither read nor change contents
+ASIDE = ("volume.tidy", "volume.unpin", "volume.unstick", work.LET_GO)
 TABLES = (volumes.TABLE, unmanaged.unmanaged)
 
 

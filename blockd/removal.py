@@ -6,14 +6,23 @@ server uses stays with it.
 
 from __future__ import annotations
 
-from blockd import attachments, snapshots, volumes, work
+import logging
+
+from blockd import attachments, names, snapshots, volumes, work
 from blockd.service import Service
+from blockd.sight import about
 from blockd.states import SnapshotEvent, VolumeEvent
 from core import rows
 from core.api.context import RequestContext
 from core.api.fault import bad_request
 from core.database import Connection, changed, happened
+from core.errors import Refused
 from core.rows import Row
+from core.service_identity import is_service
+
+log = logging.getLogger("ringstack.block")
+
+ASK_AGAIN_S = 5
 
 
 async def begin(
@@ -41,6 +50,39 @@ async def begin(
         happened(db, "volume", "delete", row)
         return
     await work.add(db, service, context, "volume.delete", row["id"], deadline_s=work.REMOVE_S)
+
+
+async def let_go(db: Connection, service: Service, context: RequestContext, volume_id: str) -> None:
+    """Another service has no more use for a volume of the caller's: it goes unless anybody names it.
+
+    While jobs are at it, or its last snapshots are going, the same is asked again by a job.
+    """
+    row = await rows.by_id(db, volumes.TABLE, volume_id)
+    asked = context.under(service.policy, "volume:delete")
+    if row is None or row["status"] == "deleting":
+        return
+    if row["project_id"] != asked.identity.project_id:
+        log.info("volume %s stays: it is another project's", volume_id)
+        return
+    try:
+        asked.allow(of=about(row))
+        own = is_service(asked.identity)  # nobody else can have a snapshot of it
+        await begin(db, service, asked, row, cascade=own, force=own, event=VolumeEvent.GIVE_UP)
+    except Refused as error:
+        if await _only_busy(db, row):
+            await work.add(db, service, asked, work.LET_GO, volume_id, delay_s=ASK_AGAIN_S)
+        else:
+            log.info("volume %s stays: %s", volume_id, error.message)
+
+
+async def _only_busy(db: Connection, row: Row) -> bool:
+    """Whether what keeps a volume ends by itself."""
+    pins = await volumes.snapshots_of(db, row["id"])
+    if any(pin["status"] != "deleting" for pin in pins):
+        return False
+    if await volumes.attachments_of(db, row["id"]):
+        return False
+    return bool(pins) or await names.worked_on(db, row)
 
 
 async def check(

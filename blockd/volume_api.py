@@ -34,7 +34,6 @@ from core.api.fault import refusals
 from core.database import Connection
 from core.errors import Refused
 from core.rows import Row
-from core.service_identity import is_service
 from imaged.image_api import Location
 
 log = logging.getLogger("ringstack.block")
@@ -113,23 +112,9 @@ class VolumeAPI:
         """Begin to remove a volume of the caller's, whether it is still being made or not.
 
         Nothing when it is gone, another project's by now (whatever the caller may do there), attached to something else, or has
-        snapshots: what anybody names stays.
+        snapshots: what anybody names stays. One that is only busy goes when that is over.
         """
-        row = await rows.by_id(db, volumes.TABLE, volume_id)
-        asked = self._asked(context, "volume:delete")
-        if row is None or row["status"] == "deleting":
-            return
-        if row["project_id"] != asked.identity.project_id:
-            log.info("volume %s stays: it is another project's", volume_id)
-            return
-        try:
-            asked.allow(of=about(row))
-            own = is_service(asked.identity)  # nobody else can have a snapshot of it
-            await removal.begin(
-                db, self._service, asked, row, cascade=own, force=own, event=VolumeEvent.GIVE_UP
-            )
-        except Refused as error:
-            log.info("volume %s stays: %s", volume_id, error.message)
+        await removal.let_go(db, self._service, context, volume_id)
 
     async def extend(
         self, db: Connection, context: RequestContext, volume_id: str, size_gb: int

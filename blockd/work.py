@@ -21,6 +21,7 @@ from core.service_identity import is_service
 
 TABLE = work.work
 CREATE, COPY = "volume.create", "volume.copy"  # of a volume: without copying bytes, and with it
+LET_GO = "volume.let_go"
 JOBS = JobQueue(TABLE, slow=(COPY, "backup.create", "backup.restore"))
 REMOVE_S = 86_400  # what was answered goes, however long storage is away
 OnFailure = Callable[[Service, Connection, Row, str], Awaitable[None]]

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 
-from blockd import attachments, messages, names, serving, snapshots, volume_types, volumes
+from blockd import attachments, messages, names, removal, serving, snapshots, volume_types, volumes
 from blockd import work as queue
 from blockd.copying import copy, last_writer
 from blockd.jobs import uploads
@@ -16,10 +16,12 @@ from blockd.jobs.handler import Finish, JobHandler, nothing
 from blockd.service import GIB, Service
 from blockd.states import SnapshotEvent, VolumeEvent
 from core import rows
+from core.api.context import RequestContext
 from core.callbacks import Event
 from core.database import Connection, changed, happened
 from core.errors import Conflict, Refused
 from core.rows import Row
+from core.service_identity import on_behalf
 from volume.port import IMAGES
 
 MAKING: Mapping[str, queue.OnFailure | None] = {
@@ -155,6 +157,17 @@ async def on_delete_failure(service: Service, db: Connection, work: Row, reason:
     await messages.tell(db, service, work, f"delete volume:{reason}")
 
 
+async def let_go(service: Service, work: Row) -> Finish:
+    """A volume was busy when it was to go with its server: who names it is asked again."""
+    whose = on_behalf(work["project_id"], work["user_id"])
+    context = RequestContext(service.policy, whose, request_id=work["request_id"])
+
+    async def finish(db: Connection) -> None:
+        await removal.let_go(db, service, context, work["subject_id"])
+
+    return finish
+
+
 async def extend(service: Service, work: Row) -> Finish:
     """Grow a volume, through its exports while it is attached."""
     row, _ = await _rows(service, work)
@@ -264,6 +277,7 @@ HANDLERS = {
     queue.COPY: JobHandler(create, on_create_failure),
     "volume.refuse": JobHandler(refuse, on_create_failure),
     "volume.delete": JobHandler(delete, on_delete_failure),
+    queue.LET_GO: JobHandler(let_go),
     "volume.extend": JobHandler(extend, on_extend_failure),
     "volume.revert": JobHandler(revert, on_revert_failure),
     "volume.reimage": JobHandler(reimage, on_reimage_failure),

@@ -165,6 +165,35 @@ def test_what_anybody_names_stays(api: Api) -> None:
     assert kept not in api.site.volumes._volumes
 
 
+@pytest.mark.parametrize("then", ["nothing", "snapshot", "used"])
+@pytest.mark.parametrize("busy", ["backup", "upload", "extend", "snapshot going"])
+def test_a_volume_that_is_busy_goes_when_that_is_over(api: Api, busy: str, then: str) -> None:
+    """What was promised of it is made first. Who names it is asked again then: one that its user has taken up meanwhile stays."""
+    site = api.site
+    volume = site.make("volume", size=1)["id"]
+    pin = site.make("snapshot", volume_id=volume)["id"] if busy == "snapshot going" else ""
+    action = f"/volumes/{volume}/action"
+    asked: dict[str, tuple[str, str, object]] = {
+        "backup": ("POST", "/backups", {"backup": {"volume_id": volume}}),
+        "upload": ("POST", action, {"os-volume_upload_image": {"image_name": "i"}}),
+        "extend": ("POST", action, {"os-extend": {"new_size": 2}}),
+        "snapshot going": ("DELETE", f"/snapshots/{pin}", None),
+    }
+    site.settles = False
+    assert site.call(*asked[busy]).status == 202
+    api("delete", volume, who="demo")
+    site.settle()
+    if then == "snapshot":
+        site.make("snapshot", volume_id=volume)
+    elif then == "used":
+        api("attachment_delete", api.attach(volume, SERVERS[0]))
+    site.env.advance(10)
+    site.settle()
+    assert site.status("volume", volume) == ("gone" if then == "nothing" else "available")
+    assert site.call("GET", "/messages").body["messages"] == []
+    assert api.all(lambda _, db: work.pending(db)) == 0
+
+
 def test_quotas_hold_for_projects_and_not_for_the_service(api: Api) -> None:
     """`OverQuota`, at once."""
     quota = {"quota_set": {"volumes": 1, "snapshots": 0}}
