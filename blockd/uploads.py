@@ -59,7 +59,7 @@ async def begin(
         call.allow("volume_extension:volume_actions:upload_public", of=about(row))
     attributes = attributes_of(call, row, given)
     try:
-        image = await service.images.create(db, call, attributes)
+        image = await service.images.create(db, call, attributes, row["size"])
     except Refused as error:
         raise bad_request(error.message) from None
     await volumes.begin(db, service, row, VolumeEvent.UPLOAD)

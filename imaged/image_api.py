@@ -19,7 +19,7 @@ from core.database import Connection
 from core.errors import Conflict, Refused
 from core.rows import Row
 from core.service_identity import PROJECT_ID, USER_ID, on_behalf
-from imaged import about, images, locations, registry, states
+from imaged import about, images, limits, locations, quota, registry, states
 from imaged.attributes import UUID
 from imaged.content import Digests
 from imaged.images import Seen
@@ -90,12 +90,21 @@ class ImageAPI:
         return Image(**given, properties=readable)
 
     async def create(
-        self, db: Connection, context: RequestContext, attributes: Mapping[str, Any]
+        self,
+        db: Connection,
+        context: RequestContext,
+        attributes: Mapping[str, Any],
+        size_gb: int = 0,
     ) -> Image:
-        """A queued image of the caller's, with the attributes of `POST /v2/images`. Raises Refused ("OverQuota"), Conflict."""
+        """A queued image of the caller's, with the attributes of `POST /v2/images`; `size_gb`: the GiB that `fill` will give it.
+
+        Raises Refused ("OverQuota"), Conflict.
+        """
         asked = context.under(self._library.policy, "add_image")
         with refusals():
             row = await registry.create(db, self._library, asked, attributes)
+            if size_gb:
+                await limits.check(db, asked, row["owner"], {quota.SIZE: size_gb * 1024})
         return self._shown(asked, row)
 
     async def fill(self, db: Connection, image_id: str, location: Location) -> None:

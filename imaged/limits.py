@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from authd import limits
 from core.api.context import RequestContext
 from core.database import Connection
-from core.service_identity import is_service
+from core.service_identity import PROJECT_ID, is_service
 from imaged import images, quota
 
 TYPE = "image"
@@ -27,7 +27,13 @@ async def check(
     db: Connection, context: RequestContext, owner: str | None, wanted: Mapping[str, int]
 ) -> None:
     """Let a project have so much more of some resources, or raise Fault 413."""
-    if not owner or is_service(context.identity):
+    if not is_service(context.identity):
+        await check_room(db, owner, wanted)
+
+
+async def check_room(db: Connection, owner: str | None, wanted: Mapping[str, int]) -> None:
+    """The same whoever asks, as a job has to. Raises Fault 413."""
+    if not owner or owner == PROJECT_ID:
         return
     limited = {quota.COUNT: OF_PROJECT_MAX, **await of_project(db, owner)}
     if limited.keys() & wanted.keys():

@@ -2,7 +2,8 @@
 
 An image that is given a snapshot of a volume begins a volume of its own there. That is a job, written in the transaction that asks for it,
 so it outlives every process; each attempt has a volume of its own, whose name counts once the image's row has it. At the end
-the image is `active` (or waits for its hash, when somebody said what that is), or `killed` when the snapshot cannot be had.
+the image is `active` (or waits for its hash, when somebody said what that is), or `killed` when the snapshot cannot be had,
+or its project has no room for it.
 """
 
 from __future__ import annotations
@@ -16,13 +17,13 @@ from typing import Any
 import msgspec
 
 from core import rows
-from core.api.fault import bad_request, conflict
+from core.api.fault import Fault, bad_request, conflict
 from core.callbacks import Event
 from core.database import Connection
 from core.identity import Identity
 from core.jobs.worker import Finish
 from core.rows import Row
-from imaged import images, states, tasks, work
+from imaged import images, limits, quota, states, tasks, work
 from imaged.content import HASH_ALGORITHM, SCHEME, Contents, location, raw_volume
 from imaged.conversion import INSTALL, installed
 from imaged.formats.detect import CONVERTED, bootable
@@ -107,6 +108,11 @@ async def adopt(library: Library, job: Row) -> Finish:
     async def finish(db: Connection) -> None:
         now = await images.get(db, row["id"])
         if now is None:
+            return
+        try:  # here its size begins to count, and others may have taken the room
+            await limits.check_room(db, now["owner"], {quota.SIZE: -(-size // quota.MIB)})
+        except Fault as fault:
+            await on_adopt_failure(library, db, job, fault.message)
             return
         status = states.IMPORTING if task["waits"] else states.ACTIVE
         known = {"size": size, "virtual_size": size, "os_hash_algo": HASH_ALGORITHM}

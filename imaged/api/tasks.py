@@ -12,7 +12,7 @@ from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
 from core.errors import Refused
-from imaged import about, listing, tasks, work
+from imaged import about, limits, listing, quota, tasks, work
 from imaged.api import view
 from imaged.api.body import json_object
 from imaged.attributes import DISK_FORMATS, UUID, split
@@ -82,6 +82,7 @@ class Tasks:
             request_id=str(call.request.context.get("id", "")),
         )
         async with self._database.write() as db:
+            await limits.check(db, call, row["owner"], {quota.COUNT: 1, quota.SIZE: 1})
             await rows.insert(db, tasks.TABLE, row)
             library, task_id = self._library, row["id"]
             job = work.job(library, work.IMPORT, task_id, row["owner"], task_id=task_id)

@@ -6,6 +6,9 @@ import json
 
 import pytest
 
+from authd import limits, services
+from core import rows
+from core.database import Connection
 from tests.compute_site import IMAGE, ComputeSite
 from tests.unit.computed.test_crash import each_step
 
@@ -46,6 +49,29 @@ def test_an_image_of_volumes_names_their_snapshots_and_boots(small: ComputeSite)
     # clients send the image as a mapping as well
     sent = {"uuid": image.id, "source_type": "image", "destination_type": "local", "boot_index": 0}
     assert small.boot(imageRef=image.id, block_device_mapping_v2=[sent])["status"] == "ACTIVE"
+
+
+def test_a_disk_that_is_over_the_limit_of_images_is_refused_at_once(small: ComputeSite) -> None:
+    """Of a server or a volume; the image of a server on volumes has no bytes, and is made."""
+    server, volume = small.boot()["id"], small.volumes.add().id
+    on_volumes, _ = booted(small)
+
+    async def limit(db: Connection) -> None:
+        service = {"id": "images", "type": "image", "enabled": True, "extra": {}}
+        await rows.insert(db, services.TABLE, service)
+        most = {"resource_name": "image_size_total", "default_limit": 100}
+        where = {"id": "size", "service_id": "images", "region_id": ""}
+        await rows.insert(db, limits.REGISTERED, {**where, **most})
+
+    small.images.do(limit)
+    upload = {"os-volume_upload_image": {"image_name": "saved"}}
+    for reply in (
+        small.call("POST", f"/servers/{server}/action", {"createImage": {"name": "saved"}}),
+        small.call("POST", f"/volumes/{volume}/action", upload, prefix="/volume/v3"),
+    ):
+        assert (reply.status, "image_size_total" in str(reply.body)) == (400, True)
+    reply = small.act(on_volumes, "createImage", {"name": "saved"})
+    assert small.images.held[reply.body["image_id"]].status == "active"
 
 
 def test_a_guest_has_its_hardware_wherever_its_disk_comes_from(small: ComputeSite) -> None:

@@ -161,6 +161,24 @@ def test_a_project_is_held_to_its_limits_and_the_service_to_none(site: ImageSite
         assert writing(site, lambda api, db: api.create(db, own, RAW)).status == "queued"
 
 
+def test_images_of_volumes_that_are_begun_together_share_the_room(site: ImageSite) -> None:
+    """Each fitted when it was asked for; the one that is over when its contents come is killed, and its task says why."""
+    site.limit(image_size_total=1)
+    source, both = frozen(site, b"contents"), [site.image()["id"] for _ in range(2)]
+
+    async def fill(api: ImageAPI, db: Connection) -> None:
+        for image in both:
+            await api.fill(db, image, source)
+
+    writing(site, fill)
+    site.settle()
+    by_status = {site.show(image)["status"]: image for image in both}
+    assert set(by_status) == {"active", "killed"}
+    (task,) = site.call("GET", f"/v2/images/{by_status['killed']}/tasks").body["tasks"]
+    assert "image_size_total" in task["message"]
+    assert site.call("GET", "/v2/info/usage").body["usage"]["image_size_total"]["usage"] == 1
+
+
 def test_contents_do_not_wait_for_the_hashes_of_other_images(site: ImageSite) -> None:
     """Those take minutes each, and one project may have many."""
     source, image = frozen(site, b"contents"), site.image()["id"]

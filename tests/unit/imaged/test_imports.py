@@ -135,6 +135,15 @@ def test_bytes_that_were_staged_before_an_import_are_kept(site: ImageSite, web: 
     assert len(site.volumes._volumes) == 1  # type: ignore[attr-defined]
 
 
+@pytest.mark.parametrize("resource", ["image_count_total", "image_size_total"])
+def test_a_task_is_held_to_the_limits(site: ImageSite, web: WebServer, resource: str) -> None:
+    """It makes an image and imports it: 413 as for either."""
+    site.limit(**{resource: 0})
+    given = {"import_from": f"{web.url}/disk", "import_from_format": "raw", "image_properties": {}}
+    body = {"type": "import", "input": given}
+    assert site.call("POST", "/v2/tasks", body, who="admin").status == 413
+
+
 def test_a_task_makes_an_image(site: ImageSite, web: WebServer) -> None:
     """The older API: administrators only; the image belongs to their project."""
     web.files["/disk"] = made.qcow2()
