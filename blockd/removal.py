@@ -15,7 +15,7 @@ from blockd.states import SnapshotEvent, VolumeEvent
 from core import rows
 from core.api.context import RequestContext
 from core.api.fault import bad_request
-from core.database import Connection, changed, happened
+from core.database import Connection
 from core.errors import Refused
 from core.rows import Row
 from core.service_identity import is_service
@@ -45,9 +45,7 @@ async def begin(
         await snapshots.move(db, service, pin["id"], SnapshotEvent.FORCE_DELETE)
     await work.end_for(db, row["id"], "volume.unstick", "volume.refuse")
     if not row["placed"]:
-        await rows.delete(db, volumes.TABLE, volumes.TABLE.c.id == row["id"])
-        changed(db, "volume", row["id"])
-        happened(db, "volume", "delete", row)
+        await volumes.remove(db, row)
         return
     await work.add(db, service, context, "volume.delete", row["id"], deadline_s=work.REMOVE_S)
 

@@ -114,3 +114,10 @@ async def delete(
         raise bad_request("The snapshot belongs to a group snapshot: delete that.")
     await begin(db, service, row, event)
     await work.add(db, service, context, "snapshot.delete", row["id"], deadline_s=work.REMOVE_S)
+
+
+async def remove(db: Connection, row: Row) -> None:
+    """It is gone; whoever keeps account is told."""
+    await rows.delete(db, TABLE, TABLE.c.id == row["id"])
+    changed(db, "snapshot", row["id"])
+    happened(db, "snapshot", "delete", row)

@@ -62,6 +62,15 @@ async def begin(
         raise wrong_status("volume", row["id"], row["status"], allowed)
 
 
+async def remove(db: Connection, row: Row) -> None:
+    """It is gone, and its snapshots with it; whoever keeps account is told."""
+    pins = await snapshots_of(db, row["id"])
+    await rows.delete(db, TABLE, TABLE.c.id == row["id"])
+    for kind, one in (*(("snapshot", pin) for pin in pins), ("volume", row)):
+        changed(db, kind, one["id"])
+        happened(db, kind, "delete", one)
+
+
 async def snapshots_of(db: Connection, volume_id: str) -> list[Row]:
     """Its snapshots, oldest first."""
     return await rows.among(db, snapshot.snapshot, "volume_id", [volume_id], "created_us", "id")

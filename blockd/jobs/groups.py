@@ -21,8 +21,9 @@ async def delete(service: Service, work: Row) -> Finish:
         await names.remove(service, row["engine_id"], of=row["id"])
 
     async def finish(db: Connection) -> None:
+        for row in members:
+            await volumes.remove(db, row)
         table = volumes.TABLE
-        await rows.delete(db, table, table.c.id.in_([row["id"] for row in members]))
         await rows.update_where(db, table, {"group_id": None}, table.c.group_id == group_id)
         await rows.delete(db, groups.TABLE, groups.TABLE.c.id == group_id)
 
@@ -128,8 +129,8 @@ async def drop_snapshot(service: Service, work: Row) -> Finish:
             await names.remove_pin(service, pin["engine_id"], position)
 
     async def finish(db: Connection) -> None:
-        table = snapshots.TABLE
-        await rows.delete(db, table, table.c.group_snapshot_id == group_snapshot_id)
+        for pin in pins:
+            await snapshots.remove(db, pin)
         await rows.delete(db, groups.SNAPSHOTS, groups.SNAPSHOTS.c.id == group_snapshot_id)
         await names.leave(db, service, work, *(pin["engine_id"] for pin in pins))
 

@@ -9,8 +9,7 @@ from blockd import work as queue
 from blockd.jobs.handler import Finish, JobHandler, nothing
 from blockd.service import Service
 from blockd.states import SnapshotEvent
-from core import rows
-from core.database import Connection, changed, happened
+from core.database import Connection
 from core.errors import Conflict
 from core.rows import Row
 
@@ -45,9 +44,7 @@ async def delete(service: Service, work: Row) -> Finish:
     await names.remove_pin(service, row["engine_id"], row["engine_snapshot_id"])
 
     async def finish(db: Connection) -> None:
-        await rows.delete(db, snapshots.TABLE, snapshots.TABLE.c.id == row["id"])
-        changed(db, "snapshot", row["id"])
-        happened(db, "snapshot", "delete", row)
+        await snapshots.remove(db, row)
         await names.leave(db, service, work, row["engine_id"])
 
     return finish

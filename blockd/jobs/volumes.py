@@ -18,7 +18,7 @@ from blockd.states import SnapshotEvent, VolumeEvent
 from core import rows
 from core.api.context import RequestContext
 from core.callbacks import Event
-from core.database import Connection, changed, happened
+from core.database import Connection
 from core.errors import Conflict, Refused
 from core.rows import Row
 from core.service_identity import on_behalf
@@ -139,12 +139,7 @@ async def delete(service: Service, work: Row) -> Finish:
         await names.remove(service, engine_id, of=row["id"])
 
     async def finish(db: Connection) -> None:
-        await rows.delete(db, volumes.TABLE, volumes.TABLE.c.id == row["id"])
-        changed(db, "volume", row["id"])
-        changed(db, "snapshot", *(pin["id"] for pin in pins))  # they went with it
-        for pin in pins:
-            happened(db, "snapshot", "delete", pin)
-        happened(db, "volume", "delete", row)
+        await volumes.remove(db, row)
         if source is not None:
             await names.leave(db, service, work, source["engine_id"])
 

@@ -121,6 +121,27 @@ def test_a_volume_that_grows_is_told_by_its_sizes(site: MeterSite) -> None:
     assert [(one["quantity"], float(one["seconds"]) // LEAP_S) for one in held] == [(1, 1), (3, 1)]
 
 
+def test_what_goes_with_its_group_is_paid_for_no_longer(site: MeterSite) -> None:
+    def ask(method: str, path: str, body: object = None) -> Any:
+        reply = site.call(method, path, body, prefix="/volume/v3", version="volume latest")
+        assert reply.status in {200, 202}, reply
+        site.settle()
+        leap(site)
+        return reply.body
+
+    begun_us, kind = site.meterd.now_us(), ask("GET", "/types/default")["volume_type"]["id"]
+    given = {"group_type": "default_cgsnapshot_type", "volume_types": [kind]}
+    group = ask("POST", "/groups", {"group": given})["group"]["id"]
+    member = {"size": 1, "group_id": group, "volume_type": kind}
+    volume = ask("POST", "/volumes", {"volume": member})["volume"]["id"]
+    cut = ask("POST", "/group_snapshots", {"group_snapshot": {"group_id": group}})
+    (pin,) = site.volumes.snapshots
+    ask("DELETE", f"/group_snapshots/{cut['group_snapshot']['id']}")
+    ask("POST", f"/groups/{group}/action", {"delete": {"delete-volumes": True}})
+    held = {one["id"]: float(one["seconds"]) // LEAP_S for one in usage(site, begun_us)}
+    assert (held[pin], held[volume]) == (1, 3)
+
+
 def test_an_image_is_held_from_when_it_has_its_content(site: MeterSite) -> None:
     begun_us, form = site.meterd.now_us(), {"disk_format": "raw", "container_format": "bare"}
     made = site.call("POST", "/images", {"name": "late", **form}, prefix="/image/v2").body["id"]
