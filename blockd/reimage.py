@@ -13,6 +13,17 @@ from core.api.context import RequestContext
 from core.api.fault import bad_request
 from core.database import Connection
 from core.rows import Row
+from imaged.image_api import Image
+
+
+async def fitting_image(
+    db: Connection, service: Service, context: RequestContext, row: Row, image_id: str
+) -> Image:
+    """An image for which a volume has room. Raises Fault 400, 409."""
+    image = await making.image_of(db, service, context, image_id)
+    if making.image_gib(image) > row["size"]:
+        raise bad_request(f"Image {image.id} is larger than the volume.")
+    return image
 
 
 async def begin(
@@ -23,15 +34,18 @@ async def begin(
     image_id: str,
     *,
     reserved: bool,
-) -> None:
-    """Write the job. `reserved`: a volume that a server holds, but is not told the way to yet, is given one too. Raises Fault 400, 409."""
-    image = await making.image_of(db, service, context, image_id)
-    if making.image_gib(image) > row["size"]:
-        raise bad_request(f"Image {image.id} is larger than the volume.")
+    unmarked: bool = False,
+) -> str:
+    """Write the job; the id that the new contents have in the library. Raises Fault 400, 409.
+
+    `reserved`: a volume that a server holds, but is not told the way to yet, is given one too. `unmarked`: a failure leaves a sound volume at rest.
+    """
+    image = await fitting_image(db, service, context, row, image_id)
     held = await volumes.attachments_of(db, row["id"])
     if (held and not reserved) or any(one["connection"] for one in held):
         raise bad_request(f"Volume {row['id']} is attached.")
     await volumes.begin(db, service, row, VolumeEvent.REIMAGE)
+    engine_id = service.new_id()
     await work.add(
         db,
         service,
@@ -41,5 +55,7 @@ async def begin(
         deadline_s=7200,
         image_id=image.id,
         image_metadata=making.image_metadata(image),
-        engine_id=service.new_id(),
+        engine_id=engine_id,
+        unmarked=unmarked and row["status"] != "error",
     )
+    return engine_id

@@ -44,6 +44,8 @@ class VolumeEvent(Enum):
     REIMAGE = step("downloading", "available", "error", "reserved")
     REIMAGED = step(AT_REST, "downloading")
     NOT_REIMAGED = step("error", "downloading")
+    # a service above has asked, and sees by itself that nothing came of it: its user needs the volume as it was
+    UNCHANGED = step(AT_REST, "extending", "downloading")
     UPLOAD = step("uploading", *USABLE)
     UPLOADED = step(AT_REST, "uploading")
     BACK_UP = step("backing-up", *USABLE)

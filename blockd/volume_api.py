@@ -27,7 +27,7 @@ from blockd import (
 )
 from blockd.service import Service
 from blockd.sight import about, allowed, own_project, visible
-from blockd.states import SnapshotEvent, VolumeEvent
+from blockd.states import RESTING, SnapshotEvent, VolumeEvent
 from core import rows
 from core.api.context import RequestContext
 from core.api.fault import refusals
@@ -40,7 +40,7 @@ log = logging.getLogger("ringstack.block")
 
 
 class Volume(msgspec.Struct, frozen=True):
-    """A volume. `size_gb` is GiB."""
+    """A volume. `size_gb` is GiB; `contents_id` is another one after each image that it was given."""
 
     id: str
     status: str
@@ -51,6 +51,7 @@ class Volume(msgspec.Struct, frozen=True):
     project_id: str = ""
     volume_type: str = ""
     image_properties: Mapping[str, str] = {}
+    contents_id: str = ""
 
 
 class VolumeRequest(msgspec.Struct, frozen=True):
@@ -244,18 +245,33 @@ class VolumeAPI:
         except Refused as error:
             log.info("snapshot %s stays: %s", snapshot_id, error.message)
 
-    async def reimage(
+    async def check_reimage(
         self, db: Connection, context: RequestContext, volume_id: str, image_id: str
     ) -> None:
+        """Raise now what `reimage` would, once the one server that has the volume has let go of the way to it: NotFound, Refused."""
+        asked = self._asked(context, "volume:reimage")
+        with refusals():
+            row = await _allowed(db, asked, volume_id)
+            await reimage.fitting_image(db, self._service, asked, row, image_id)
+            volumes.check_status(row, *RESTING, "error")
+        if len(await volumes.attachments_of(db, volume_id)) > 1:
+            raise Refused("Shared", f"Volume {volume_id} is attached to several servers.")
+
+    async def reimage(
+        self, db: Connection, context: RequestContext, volume_id: str, image_id: str
+    ) -> str:
         """Begin to write a volume anew from an image; it is `downloading` meanwhile. Raises NotFound, Refused (too large an image).
 
-        A server may hold it, as long as no host is told the way to it.
+        A server may hold it, as long as no host is told the way to it. Returns the `contents_id` that it has if that ends well;
+        otherwise it is what it was.
         """
         asked = self._asked(context, "volume:reimage")
         with refusals():
             row = await _allowed(db, asked, volume_id)
             asked.allow("volume:reimage_reserved", of=about(row))
-            await reimage.begin(db, self._service, asked, row, image_id, reserved=True)
+            return await reimage.begin(
+                db, self._service, asked, row, image_id, reserved=True, unmarked=True
+            )
 
 
 async def _allowed(db: Connection, context: RequestContext, volume_id: str) -> Row:
@@ -274,6 +290,7 @@ async def _volume(db: Connection, row: Row) -> Volume:
         project_id=row["project_id"],
         volume_type=kind["name"] if kind else "",
         image_properties=row["image_metadata"] or {},
+        contents_id=row["engine_id"],
     )
 
 

@@ -179,6 +179,12 @@ async def extend(service: Service, work: Row) -> Finish:
     return finish
 
 
+async def _came_to_nothing(db: Connection, service: Service, work: Row, mark: VolumeEvent) -> None:
+    """A client learns that from the status; a service that has asked (`unmarked`) needs no mark, which only an administrator could take away."""
+    event = VolumeEvent.UNCHANGED if work["parameters"].get("unmarked") else mark
+    await volumes.move(db, service, work["subject_id"], event)
+
+
 async def on_extend_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """Marked; nothing has been lost."""
     await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_EXTENDED)
@@ -233,8 +239,8 @@ async def reimage(service: Service, work: Row) -> Finish:
 
 
 async def on_reimage_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """The volume is in error; what it held is untouched, and what was to take its place goes."""
-    await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_REIMAGED)
+    """What the volume held is untouched, and what was to take its place goes."""
+    await _came_to_nothing(db, service, work, VolumeEvent.NOT_REIMAGED)
     await queue.follow(db, service, work, "volume.tidy", work["parameters"]["engine_id"])
     await messages.tell(db, service, work, f"reimage volume:{reason}")
 

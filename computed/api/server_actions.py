@@ -266,10 +266,11 @@ class ServerActions:
             fresh |= {"server_id": row["id"], "boot_index": -1, "device": device}
             await creating.check_items(db, row["project_id"], given)
             columns = await self._rebuilt(db, call, row, given)
-            columns |= {"image": making.frozen_image(image), "progress": 0}
-            asked: Row = {"image_id": image.id if again else ""}
+            columns["progress"], frozen = 0, making.frozen_image(image)
+            # a volume's machine is made for the image once the volume has it
+            asked: Row = {"image_id": image.id if again else "", "image": frozen}
             if own:
-                columns["image_id"] = image.id
+                columns |= {"image_id": image.id, "image": frozen}
                 await rows.insert(db, servers.DISKS, fresh)
                 before = {name: row[name] for name in ("image_id", "image", "root_device")}
                 columns["root_device"] = device
@@ -289,10 +290,15 @@ class ServerActions:
 
         Before that version its volume stays as it is, and only the image that it was made of may be named.
         """
-        if call.microversion >= (2, 93):
-            return True
         disks = await servers.disks_of(db, row["id"])
         root = next(one for one in disks if one["boot_index"] == 0)
+        if call.microversion >= (2, 93):
+            own = self._service.context()
+            try:
+                await self._service.volumes.check_reimage(db, own, root["volume_id"], image_id)
+            except Refused as error:
+                raise bad_request(error.message) from None
+            return True
         volume = await self._service.volumes.volume(db, call, root["volume_id"])
         if volume.image_properties.get("image_id") != image_id:
             raise bad_request(

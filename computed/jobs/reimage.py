@@ -13,6 +13,7 @@ from computed.jobs.change import lacks_disk, on_power_failure
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended
 from computed.service import Service
 from core.database import Connection
+from core.errors import Refused
 from core.rows import Row
 
 IMAGED = 50  # the server's `progress` once its volume has begun again, so that no later attempt repeats that
@@ -26,8 +27,9 @@ async def rebuild(service: Service, work: Row) -> Finish:
     if job.asked["image_id"] and row["progress"] < IMAGED:
         await job.change(task_state="rebuild_block_device_mapping")
         await _begin_again(job, job.asked["image_id"])
-        await _plug_as_told(job, guest.disk_bus(row["image"].get("properties", {})))
-        await job.change(task_state="rebuild_spawning", progress=IMAGED)
+        image = job.asked.get("image", row["image"])
+        await _plug_as_told(job, guest.disk_bus(image.get("properties", {})))
+        await job.change(task_state="rebuild_spawning", progress=IMAGED, image=image)
     await parts.connect_disk(job, await _root(job), row["host"])
     if job.asked["was"] != states.STOPPED:
         await job.on()
@@ -57,20 +59,20 @@ async def _plug_as_told(job: ServerJob, bus: str) -> None:
 
 async def _begin_again(job: ServerJob, image_id: str) -> None:
     """Give the root volume an image. It is reserved for the server meanwhile. Raises Refused when it cannot be."""
-    volumes, disk = job.service.volumes, await _root(job)
-    if disk["connection"] is not None:
+    disk = await _root(job)
+    if "contents_id" not in job.asked:
         await job.change_disk(disk["id"], connection=None)
-    if disk["plugged"]:
         await job.until(partial(lacks_disk, disk["attachment_id"]))
         await parts.disconnect_disk(job, disk)
-    context = job.service.context()
-    async with job.writing() as db:
-        row = await servers.get(db, job.server_id)
-        for held in await servers.disks_of(db, job.server_id):
-            await parts.claim_disk(db, job.service, row, held)
-        if (await volumes.volume(db, context, disk["volume_id"])).status != "downloading":
-            await volumes.reimage(db, context, disk["volume_id"], image_id)
-    await parts.volume_made(job, disk["volume_id"])
+        async with job.writing() as db:
+            row = await servers.get(db, job.server_id)
+            for held in await servers.disks_of(db, job.server_id):
+                await parts.claim_disk(db, job.service, row, held)
+            own = job.service.context()
+            promised = await job.service.volumes.reimage(db, own, disk["volume_id"], image_id)
+            await job.remember(db, contents_id=promised)
+    if (await parts.volume_made(job, disk["volume_id"])).contents_id != job.asked["contents_id"]:
+        raise Refused("NotImaged", f"volume {disk['volume_id']} could not be given the image")
 
 
 HANDLERS = {"server.reimage": JobHandler(rebuild, on_power_failure)}

@@ -7,6 +7,7 @@ import json
 import pytest
 
 from authd import limits, services
+from computed.fake import Machine
 from core import rows
 from core.database import Connection
 from tests.compute_site import IMAGE, ComputeSite
@@ -221,3 +222,38 @@ def test_passwords_are_set_by_the_agent_that_an_image_promises(small: ComputeSit
     assert small.act(name, "changePassword", body).status == 202
     machine = next(fake.machines[name] for fake in small.fakes.values() if name in fake.machines)
     assert machine.passwords == {"me": "s3cret"}
+
+
+def machine_of(site: ComputeSite, name: str) -> Machine:
+    return next(one.machines[name] for one in site.fakes.values() if name in one.machines)
+
+
+@pytest.mark.parametrize(
+    ("action", "body", "end"),
+    [("reboot", {"type": "HARD"}, "ACTIVE"), ("rescue", {"rescue_image_ref": IMAGE}, "RESCUE")],
+)
+def test_a_server_whose_volume_gets_no_other_image_has_what_it_had(
+    small: ComputeSite, action: str, body: object, end: str
+) -> None:
+    """The server tells of the failure; the volume is whole, and the machine is the one for the guest that is in it."""
+    uefi = {"hw_firmware_type": "uefi"}
+    small.images.add(OTHER, name="no disk", container_format="docker", properties=uefi)
+    name, root = booted(small)
+    assert small.act(name, "rebuild", {"imageRef": OTHER}).status == 202
+    assert small.status(name) == "ERROR"
+    assert small.act(name, action, body).status in {200, 202}
+    assert (small.status(name), machine_of(small, name).domain.firmware) == (end, "")
+    held = small.volumes.held[root]
+    assert (held.status, held.image_properties) == ("in-use", {"image_id": IMAGE})
+
+
+@pytest.mark.parametrize(("min_disk", "status"), [(5, "in-use"), (1, "backing-up")])
+def test_a_rebuild_that_its_volume_would_refuse_is_refused_at_once(
+    small: ComputeSite, min_disk: int, status: str
+) -> None:
+    """The image is too large, or something else is being done with the volume: the machine goes on running."""
+    small.images.add(OTHER, name="other", min_disk=min_disk)
+    name, root = booted(small)
+    small.volumes.change(root, status=status)
+    assert small.act(name, "rebuild", {"imageRef": OTHER}).status == 400
+    assert (small.status(name), machine_of(small, name).power) == ("ACTIVE", "running")
