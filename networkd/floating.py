@@ -147,11 +147,7 @@ async def forwardings_of(db: Connection, *floatingip_ids: str) -> list[Row]:
 
 async def remove(db: Connection, row: Row) -> None:
     """Remove a floating address with its port. The host of its router may answer for it until it hears of that."""
-    through = None if row["router_id"] is None else await routers.get(db, row["router_id"])
-    if through is not None:
-        held = await ports.addresses_of(db, [row["floating_port_id"]])
-        holder = {"host": through["host"], "id": through["gateway_port_id"]}
-        await quarantine.add(db, holder, held[row["floating_port_id"]])
+    await quarantine.add_floating(db, TABLE.c.id == row["id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
     changed(db, "floating_ip", row["id"])
     happened(db, "floating_ip", "delete", row)

@@ -16,7 +16,7 @@ from core.api.context import RequestContext
 from core.database import Connection
 from core.rows import Row
 from core.service_identity import SERVICE
-from networkd import groups, held, networks, ports
+from networkd import groups, held, networks, ports, quarantine
 from networkd.api.ports import HOST_ID, Ports, port_view
 from networkd.api.resource import own_project, target_of, touch
 from networkd.changing import changing, tell
@@ -197,11 +197,15 @@ class PortAPI:
         status = view["status"] if binding.host == row["host"] else PortEvent.BOUND.value.to
         return (await _ports(db, [{**view, **bound, "status": status}]))[0]
 
-    async def release_port(self, db: Connection, port_id: str, device_id: str) -> None:
-        """Take a port from a device; nothing when it is gone or another's."""
+    async def release_port(
+        self, db: Connection, port_id: str, device_id: str, *, let_go: bool = False
+    ) -> None:
+        """Take a port from a device; nothing when it is gone or another's. Its addresses rest, unless the device has `let_go` of them."""
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
             await self._change(db, self._own(), row, _bound(Binding("", "", "")))
+            if let_go:
+                await quarantine.lift(db, row)
 
     async def delete_port(
         self, db: Connection, port_id: str, device_id: str, *, let_go: bool = True
@@ -213,10 +217,9 @@ class PortAPI:
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
             async with changing(db, self._service, "port", port_id):
-                if let_go:
-                    await self._ports.remove_free(db, row)
-                else:
-                    await self._ports.delete(db, self._own(), row)
+                await self._ports.delete(db, self._own(), row)
+            if let_go:
+                await quarantine.lift(db, row)
 
     async def remove_kept(self, db: Connection, host: str, thing_id: str) -> None:
         """Have a host remove a port or router that it keeps although nobody knows of it. Raises Conflict: somebody does."""

@@ -32,6 +32,7 @@ INTERFACE = "network:router_interface"
 GATEWAY = "network:router_gateway"
 FLOATING = "network:floatingip"
 OF_ROUTERS = (INTERFACE, GATEWAY, FLOATING)
+NOWHERE: Row = {"port_id": None, "fixed_ip_address": None, "router_id": None}
 
 
 class Wish(NamedTuple):
@@ -131,7 +132,9 @@ async def choose_all(
 
 
 async def put_addresses(db: Connection, port_id: str, choices: Sequence[Choice]) -> None:
-    """Give a port these addresses and no others."""
+    """Give a port these addresses and no others; those that it loses rest."""
+    lost = ADDRESSES.c.address.not_in([one.address for one in choices])
+    await quarantine.add_ports(db, TABLE.c.id == port_id, lost)
     await rows.delete(db, ADDRESSES, ADDRESSES.c.port_id == port_id)
     await rows.insert_all(db, ADDRESSES, address_rows(port_id, choices))
 
@@ -240,18 +243,23 @@ async def make(db: Connection, service: Service, wish: Wish) -> tuple[Row, list[
     asking = Asking(wish.network_id, row["mac_address"], wish.owner)
     choices = await choose(db, asking, wish.fixed_ips)
     await rows.insert(db, TABLE, row)
-    await put_addresses(db, row["id"], choices)
+    await rows.insert_all(db, ADDRESSES, address_rows(row["id"], choices))
     return row, choices
 
 
+async def change_floating(db: Connection, columns: Row, *which: sa.ColumnElement[bool]) -> None:
+    """Change floating addresses; those that leave their router by that rest."""
+    table = router.floatingip
+    if "router_id" in columns:
+        leaving = table.c.router_id.is_distinct_from(columns["router_id"])
+        await quarantine.add_floating(db, leaving, *which)
+    await rows.update_where(db, table, columns, *which)
+
+
 async def drop(db: Connection, port_id: str) -> None:
-    """Remove a port; floating addresses and forwarded ports that pointed at it do so no more."""
-    await rows.update_where(
-        db,
-        router.floatingip,
-        {"port_id": None, "fixed_ip_address": None, "router_id": None},
-        router.floatingip.c.port_id == port_id,
-    )
+    """Remove a port, whose addresses rest; floating addresses and forwarded ports that pointed at it do so no more."""
+    await quarantine.add_ports(db, TABLE.c.id == port_id)
+    await change_floating(db, NOWHERE, router.floatingip.c.port_id == port_id)
     table = router.forwarding
     if await rows.delete(db, table, table.c.internal_port_id == port_id):
         await _let_go(db)
@@ -260,10 +268,9 @@ async def drop(db: Connection, port_id: str) -> None:
 
 async def forget_addresses(db: Connection, port_id: str, kept: set[str]) -> None:
     """Floating addresses and forwarded ports that pointed at other addresses of a port do so no more."""
-    await rows.update_where(
+    await change_floating(
         db,
-        router.floatingip,
-        {"port_id": None, "fixed_ip_address": None, "router_id": None},
+        NOWHERE,
         router.floatingip.c.port_id == port_id,
         router.floatingip.c.fixed_ip_address.not_in(kept),
     )
@@ -276,9 +283,8 @@ async def forget_addresses(db: Connection, port_id: str, kept: set[str]) -> None
 async def _let_go(db: Connection) -> None:
     """Floating addresses that point nowhere and forward nothing any more need no router."""
     table = router.floatingip
-    await rows.update_where(
+    await change_floating(
         db,
-        table,
         {"router_id": None},
         table.c.port_id.is_(None),
         table.c.router_id.is_not(None),

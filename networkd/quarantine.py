@@ -1,6 +1,7 @@
-"""Addresses that no port has any more and a machine may still use: nobody else gets them until its host has taken them away.
+"""Addresses that have left a host, where a machine or a router may still use them: nobody else gets them until that host has taken them away.
 
 Whoever deletes a port under a server is answered at once; the server's host hears of it a moment later, or much later when it is cut off.
+An address is written down when it leaves the host, whether its port goes or stays: when that goes later, no row says any more where it was.
 """
 
 from __future__ import annotations
@@ -13,24 +14,60 @@ import sqlalchemy as sa
 from core import rows
 from core.database import Connection
 from core.rows import Row
-from networkd.addresses import Choice, Space, number
+from networkd.addresses import Space, number
 from networkd.port import HostReport, Kept
-from networkd.tables import host, network, port
+from networkd.tables import host, network, port, router
 from networkd.told import Told
 
 TABLE = port.quarantine
+PORTS, ADDRESSES, SUBNETS = port.port, port.address, network.subnet
+FLOATING, ROUTERS, HOSTS = router.floatingip, router.router, host.host
+Condition = sa.ColumnElement[bool]
+# hosts without an agent are told nothing and say nothing
+HELD = sa.select(
+    ADDRESSES.c.subnet_id, ADDRESSES.c.address, ADDRESSES.c.port_id, HOSTS.c.host
+).select_from(ADDRESSES)
+OF_PORTS = (
+    HELD.join(PORTS, PORTS.c.id == ADDRESSES.c.port_id)
+    .join(HOSTS, HOSTS.c.host == PORTS.c.host)
+    .join(SUBNETS, SUBNETS.c.id == ADDRESSES.c.subnet_id)
+    # what serves a subnet is needed again at once: by the next router, or on the host to which the last guest has moved
+    .where(
+        PORTS.c.device_owner != "network:dhcp",
+        (PORTS.c.device_owner != "network:router_interface")
+        | SUBNETS.c.gateway_ip.is_distinct_from(ADDRESSES.c.address),
+    )
+)
+OF_FLOATING = (
+    HELD.join(FLOATING, FLOATING.c.floating_port_id == ADDRESSES.c.port_id)
+    .join(ROUTERS, ROUTERS.c.id == FLOATING.c.router_id)
+    .join(HOSTS, HOSTS.c.host == ROUTERS.c.host)
+)
 
 
-async def add(db: Connection, holder: Row, addresses: Sequence[Choice]) -> None:
-    """A port on a host has had these addresses; hosts without an agent are told nothing and say nothing."""
-    known = host.host.c.host == holder["host"]
-    if not holder["host"] or not addresses or not await rows.count(db, host.host, known):
+async def add_ports(db: Connection, *which: Condition) -> None:
+    """These addresses of ports are about to leave their hosts."""
+    await _add(db, OF_PORTS.where(*which))
+
+
+async def add_floating(db: Connection, *which: Condition) -> None:
+    """These floating addresses are about to leave the hosts of their routers."""
+    await _add(db, OF_FLOATING.where(*which))
+
+
+async def _add(db: Connection, leaving: sa.Select[Any]) -> None:
+    if not (found := await rows.rows(db, leaving)):
         return
     last = (await db.execute(sa.select(sa.func.max(host.change.c.number)))).scalar()
-    again = TABLE.c.address.in_([one.address for one in addresses])
-    await rows.delete(db, TABLE, TABLE.c.port_id == holder["id"], again)
-    columns = {"host": holder["host"], "port_id": holder["id"], "number": last or 0}
-    await rows.insert_all(db, TABLE, [{**one._asdict(), **columns} for one in addresses])
+    key = sa.tuple_(TABLE.c.subnet_id, TABLE.c.address, TABLE.c.host)
+    again = [(one["subnet_id"], one["address"], one["host"]) for one in found]
+    await rows.delete(db, TABLE, key.in_(again))
+    await rows.insert_all(db, TABLE, [{**one, "number": last or 0} for one in found])
+
+
+async def lift(db: Connection, holder: Row) -> None:
+    """The machine that had a port on its host has let go of it; other hosts that it has left have not said so."""
+    await rows.delete(db, TABLE, TABLE.c.port_id == holder["id"], TABLE.c.host == holder["host"])
 
 
 async def hold(db: Connection, name: str, kept: Mapping[str, Kept]) -> None:
@@ -78,11 +115,11 @@ async def among(
 
 
 async def release(db: Connection, told: Told, name: str, report: HostReport) -> None:
-    """Free what a host has taken away: it has done what it was told since, and has no port wired that is gone."""
+    """Free what a host has taken away: it has done what it was told since, and has no port wired that is gone from it."""
     done = TABLE.c.number < told.number(name, report.version)
     found = sa.select(TABLE.c.port_id).where(TABLE.c.host == name, done)
     if not (since := set((await db.execute(found)).scalars())):
         return
-    lasting = sa.select(port.port.c.id).where(port.port.c.id.in_(since))
+    lasting = sa.select(PORTS.c.id).where(PORTS.c.id.in_(since), PORTS.c.host == name)
     wired = since & set(report.ports) - set((await db.execute(lasting)).scalars())
     await rows.delete(db, TABLE, TABLE.c.host == name, done, TABLE.c.port_id.in_(since - wired))

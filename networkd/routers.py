@@ -11,7 +11,7 @@ import sqlalchemy as sa
 from core import rows
 from core.database import Connection
 from core.rows import Row
-from networkd import networks, ports, quarantine, serving
+from networkd import networks, ports, serving
 from networkd.addresses import Asking, Choice, overlap
 from networkd.changing import changing
 from networkd.fault import NetworkFault, absent, bad, in_use
@@ -132,12 +132,6 @@ async def _move_gateway(db: Connection, row: Row, wanted: Sequence[Mapping[str, 
     asking = Asking(held["network_id"], held["mac_address"], GATEWAY, tuple(own), held["id"])
     chosen = await ports.choose(db, asking, wanted)
     await ports.put_addresses(db, held["id"], chosen)
-    await _rest(db, row, [one for one in own if one not in chosen])
-
-
-async def _rest(db: Connection, row: Row, addresses: Sequence[Choice]) -> None:
-    """A router's host may answer for addresses of its gateway until it hears that they are gone."""
-    await quarantine.add(db, {"host": row["host"], "id": row["gateway_port_id"]}, addresses)
 
 
 async def address_gateways(db: Connection, subnet: Row) -> None:
@@ -172,8 +166,6 @@ async def clear_gateway(db: Connection, row: Row) -> None:
             f"Gateway cannot be updated for router {row['id']}, since a gateway to external network {outside}"
             " is required by one or more floating IPs.",
         )
-    held = await ports.addresses_of(db, [row["gateway_port_id"]])
-    await _rest(db, row, held.get(row["gateway_port_id"], []))
     columns: Row = {"gateway_port_id": None, "gateway_network_id": None, "enable_snat": True}
     await rows.update(db, TABLE, row["id"], columns)
     await ports.drop(db, row["gateway_port_id"])

@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from core import rows
 from core.database import Connection
 from core.rows import Row
-from networkd import ports
+from networkd import ports, quarantine
 from networkd.addresses import Asking
 from networkd.ports import DHCP, Wish
 from networkd.service import ALIVE_US, Service
@@ -151,14 +151,14 @@ async def routing_hosts(db: Connection, service: Service) -> list[str]:
 
 async def place_router(db: Connection, row: Row, name: str) -> None:
     """Let a router live on a host, with all its ports."""
-    await rows.update(db, ROUTERS, row["id"], {"host": name, "up": False})
-    await rows.update_where(
-        db,
-        PORTS,
-        {"host": name, "status": PortEvent.BOUND.value.to},
+    legs = (
         PORTS.c.device_id == row["id"],
         PORTS.c.device_owner.in_((ports.INTERFACE, ports.GATEWAY)),
     )
+    await quarantine.add_ports(db, *legs)
+    await quarantine.add_floating(db, ROUTERS.c.id == row["id"])
+    await rows.update(db, ROUTERS, row["id"], {"host": name, "up": False})
+    await rows.update_where(db, PORTS, {"host": name, "status": PortEvent.BOUND.value.to}, *legs)
 
 
 async def schedule_router(db: Connection, service: Service, router_id: str) -> None:

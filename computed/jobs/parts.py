@@ -337,13 +337,12 @@ async def bind_nics(db: Connection, service: Service, server: Row) -> None:
 
 async def give_back_nic(db: Connection, service: Service, server: Row, nic: Row) -> None:
     """A port of the service's making goes, another is free again; one that is another server's is left alone."""
-    if nic["port_id"] and nic["made"]:
+    if nic["port_id"]:
         host = await hosts.named(db, server["host"] or "")
         heard = host is None or hosts.alive(service, host)
         let_go = heard and nic["port_id"] not in server["seen"]["interfaces"]
-        await service.networks.delete_port(db, nic["port_id"], nic["server_id"], let_go=let_go)
-    elif nic["port_id"]:
-        await service.networks.release_port(db, nic["port_id"], nic["server_id"])
+        end = service.networks.delete_port if nic["made"] else service.networks.release_port
+        await end(db, nic["port_id"], nic["server_id"], let_go=let_go)
     await rows.delete(db, servers.NICS, servers.NICS.c.id == nic["id"])
 
 

@@ -210,7 +210,8 @@ class FloatingIps(Resource):
                     "fixed_ip_address": inside.address,
                     "router_id": row["router_id"] if forwards else inside.router_id,
                 }
-        await rows.update(db, self.table, row["id"], columns)
+        if columns:
+            await ports.change_floating(db, columns, self.table.c.id == row["id"])
         if columns.get("port_id", row["port_id"]) != row["port_id"]:
             concerned = (row["port_id"], columns["port_id"])
             await ports.tell(db, self.service, Event.AFTER_UPDATE, *concerned)
@@ -380,7 +381,9 @@ class Forwardings(Resource):
                 raise bad(
                     f"Port forwarding {other['id']} leads to some of these inner ports already."
                 )
-        await rows.update(db, router.floatingip, parent["id"], {"router_id": router_id})
+        await ports.change_floating(
+            db, {"router_id": router_id}, floating.TABLE.c.id == parent["id"]
+        )
         await touch(db, self.service, router.floatingip, parent["id"])
 
     async def _check_unpointed(self, db: Connection, port_id: str, address_: str) -> None:
@@ -418,7 +421,7 @@ class Forwardings(Resource):
         await super().delete(db, context, row)
         name = row["floatingip_id"]
         if not await floating.forwardings_of(db, name):
-            await rows.update(db, router.floatingip, name, {"router_id": None})
+            await ports.change_floating(db, {"router_id": None}, floating.TABLE.c.id == name)
         await touch(db, self.service, router.floatingip, name)
 
 

@@ -7,5 +7,5 @@ from pathlib import Path
 from core.database import Schema
 from networkd.tables import metadata
 
-HEAD = "0007"
+HEAD = "0008"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "network_version", HEAD)

@@ -61,10 +61,10 @@ quarantine = sa.Table(
         "host",
         sa.String(NAME_CHARS),
         sa.ForeignKey("network_host.host", ondelete="CASCADE"),
-        nullable=False,
+        primary_key=True,
         index=True,
     ),
-    number_column("number"),  # of the last change before the port lost the address
+    number_column("number"),  # of the last change before the address left the host
 )
 
 port_group = sa.Table(

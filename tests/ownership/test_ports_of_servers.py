@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -81,3 +82,21 @@ def test_the_address_of_a_machine_that_may_still_run_is_given_to_nobody(site: Co
     networks.do(report)
     ((_, address),) = networks.add().addresses
     assert [address] == addresses(first)
+
+
+@pytest.mark.parametrize("cut_off", [True, False])
+def test_the_address_of_a_users_port_outlives_it_while_the_machine_may_run(
+    site: ComputeSite, *, cut_off: bool
+) -> None:
+    """The server is deleted, then its port, as Terraform and Heat do. A host that has said that the machine is gone is not waited for."""
+    networks, port = site.networks, site.networks.add()
+    first = site.boot(networks=[{"port": port.id}])
+    host = first["OS-EXT-SRV-ATTR:host"]
+    networks.do(lambda db: record(db, networks.service, host, HostReport("")))
+    site.apis[host].down = cut_off
+    assert site.call("DELETE", f"/servers/{first['id']}").status == 204
+    with site.hurry(first["id"]) if cut_off else nullcontext():
+        site.settle()
+    assert site.status(first["id"]) == "gone"
+    assert site.call("DELETE", f"/ports/{port.id}", prefix=NETWORKING).status == 204
+    assert (networks.add().addresses != port.addresses) == cut_off

@@ -2,6 +2,10 @@
 
 from __future__ import annotations
 
+from typing import Any
+
+import pytest
+
 from networkd.port_api import Binding
 from tests.network_ports import created, do
 from tests.network_site import Item, NetworkSite
@@ -121,3 +125,78 @@ def test_a_gateways_address_rests_until_its_router_has_let_go(site: NetworkSite)
     assert address(site.make("router", external_gateway_info=info)) != had
     site.report("node1")
     assert address(site.make("router", external_gateway_info=info)) == had
+
+
+def is_free(site: NetworkSite, network: Item, address: str) -> bool:
+    """Whether somebody who asks for it gets it."""
+    asked = {"network_id": network["id"], "fixed_ips": [{"ip_address": address}]}
+    status = site.admin("POST", "/ports", {"port": asked}).status
+    assert status in {201, 409}
+    return status == 201
+
+
+@pytest.mark.parametrize("last", ["node1", "node2"])
+def test_an_address_rests_for_every_host_that_its_port_has_left(
+    either: NetworkSite, last: str
+) -> None:
+    """It has moved, was taken from its host, and is deleted when it is nowhere."""
+    hosts = {either.host("node1"), either.host("node2")}
+    network, _ = either.network()
+    port = created(either, network)
+    for host in ("node2", ""):
+        bound: dict[str, Any] = {"binding:host_id": host}
+        assert either.update("port", port.id, who="admin", **bound).status == 200
+    assert either.call("DELETE", f"/ports/{port.id}").status == 204
+    either.report(*(hosts - {last}))
+    assert not is_free(either, network, port.addresses[0][1])
+    either.report(last)
+    assert is_free(either, network, port.addresses[0][1])
+
+
+@pytest.mark.parametrize(
+    "how", ["pointed nowhere", "port deleted", "port changed", "unforwarded", "router moved"]
+)
+def test_a_floating_address_rests_however_it_has_left_its_host(site: NetworkSite, how: str) -> None:
+    """When it is deleted, its row does not say any more who answers for it."""
+    site.host("node1")
+    outside = site.outside()
+    network, subnet = site.network()
+    router = site.router(subnet, outside=outside)
+    port = site.make("port", network_id=network["id"])["id"]
+    inner = None if how == "unforwarded" else port
+    made = site.make("floatingip", port_id=inner, floating_network_id=outside["id"])
+    path = f"/floatingips/{made['id']}"
+    if how == "pointed nowhere":
+        site.update("floatingip", made["id"], port_id=None)
+    elif how == "port deleted":
+        site.call("DELETE", f"/ports/{port}")
+    elif how == "port changed":
+        site.update("port", port, fixed_ips=[{"ip_address": "10.0.0.50"}])
+    elif how == "unforwarded":
+        asked = {"protocol": "tcp", "internal_port_id": port}
+        asked |= {"internal_port": 22, "external_port": 22}
+        one = site.call("POST", f"{path}/port_forwardings", {"port_forwarding": asked})
+        site.call("DELETE", f"{path}/port_forwardings/{one.body['port_forwarding']['id']}")
+    else:
+        site.host("node2")
+        (agent,) = site.admin("GET", f"/routers/{router['id']}/l3-agents").body["agents"]
+        site.admin("DELETE", f"/agents/{agent['id']}/l3-routers/{router['id']}")
+    assert site.call("DELETE", path).status == 204
+    site.report(site.host("node2"))
+    assert not is_free(site, outside, made["floating_ip_address"])
+    site.report("node1")
+    assert is_free(site, outside, made["floating_ip_address"])
+
+
+def test_the_address_of_a_routers_leg_rests_unless_it_is_the_gateway(site: NetworkSite) -> None:
+    """That one is given to nobody who has not asked for it, and the next router needs it at once."""
+    site.host("node1")
+    network, subnet = site.network()
+    router, port = site.router(), site.make("port", network_id=network["id"])
+    for leg in ({"port_id": port["id"]}, *[{"subnet_id": subnet["id"]}] * 2):
+        for verb in ("add", "remove"):
+            path = f"/routers/{router['id']}/{verb}_router_interface"
+            assert site.call("PUT", path, leg).status == 200
+    assert not is_free(site, network, address_of(port))
+    site.report("node1")
+    assert is_free(site, network, address_of(port))
