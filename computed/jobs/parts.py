@@ -17,7 +17,7 @@ from computed.service import Service
 from core import rows
 from core.api.context import RequestContext
 from core.database import Connection
-from core.errors import NotFound, Refused
+from core.errors import Conflict, NotFound, Refused
 from core.rows import Row
 from networkd.port import Subnet
 from networkd.port_api import Binding, Port
@@ -58,7 +58,7 @@ async def claim(db: Connection, service: Service, server: Row) -> None:
 
 
 async def claim_disk(db: Connection, service: Service, server: Row, disk: Row) -> Row:
-    """A disk with its volume, begun if need be, and an attachment of it. Raises Refused: somebody else has it by now."""
+    """A disk with its volume, begun if need be, and an attachment of it. Raises Refused; Conflict when somebody else has it by now."""
     if disk["attachment_id"] is not None or disk["source"] == "replaced":
         return disk
     context, changes = owner_of(service, server, disk), Row(connection=None, plugged=False)
@@ -66,9 +66,12 @@ async def claim_disk(db: Connection, service: Service, server: Row, disk: Row) -
         made = await service.volumes.create(db, context, volume_request_of(disk))
         changes |= {"volume_id": made.id, "size_gb": made.size_gb}
     volume_id = str(changes.get("volume_id", disk["volume_id"]))
-    changes["attachment_id"] = await service.volumes.attachment_create(
-        db, context, volume_id, server["id"]
-    )
+    try:
+        changes["attachment_id"] = await service.volumes.attachment_create(
+            db, context, volume_id, server["id"]
+        )
+    except Refused as error:  # it was free when it was looked up
+        raise Conflict("VolumeInUse", error.message) from None
     await rows.update(db, servers.DISKS, disk["id"], changes)
     return {**disk, **changes}
 

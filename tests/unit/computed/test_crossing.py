@@ -21,6 +21,7 @@ from core.database import Connection
 from core.errors import Unavailable
 from core.http import Request
 from tests.compute_site import IMAGE, NETWORK, ComputeSite
+from tests.identity_site import Reply, reply_of
 
 
 def machine_of(site: ComputeSite, name: str) -> Machine:
@@ -375,3 +376,36 @@ def test_a_shelved_server_whose_state_was_set_by_hand_comes_back(
     assert small.status(name) == "ACTIVE"
     assert machine_of(small, name).power == "running"
     assert [image.name for image in small.images.held.values()] == ["tiny"]
+
+
+def boot_together(site: ComputeSite, *disks: dict[str, Any]) -> list[Reply]:
+    """A server for each disk: all requests have looked up what they name before the first one writes."""
+    own = {"boot_index": 0, "uuid": IMAGE, "source_type": "image", "destination_type": "local"}
+    writer, asked = site.database._writing, list[asyncio.Task[Any]]()
+    site.run(writer.__aenter__())
+    for disk in disks:
+        server = {"name": "one", "flavorRef": "1", "imageRef": IMAGE}
+        body = {"server": {**server, "block_device_mapping_v2": [own, disk]}}
+        sent = {b"host": b"cloud.test", b"x-auth-token": site.token("demo").encode()}
+        sent[b"content-type"] = b"application/json"
+        request = Request("POST", "/compute/v2.1/servers", "", sent)
+        request.body.feed(msgspec.json.encode(body))
+        request.body.finish()
+        asked.append(site.loop.create_task(site.app.handle(request)))
+        site.wait_for(lambda: sum(map(len, writer._waiting.values())) == len(asked))
+    site.run(writer.__aexit__())
+    return [reply_of(site.run(one)) for one in asked]
+
+
+def test_of_two_servers_with_one_volume_the_second_is_refused_at_once(small: ComputeSite) -> None:
+    """Nothing is left of it, and that it wanted the volume to go with it means nothing."""
+    volume = small.volumes.add()
+    disk = {"uuid": volume.id, "source_type": "volume", "destination_type": "volume"}
+    first, second = boot_together(small, disk, {**disk, "delete_on_termination": True})
+    assert (first.status, second.status) == (202, 409)
+    small.settle()
+    (server,) = small.call("GET", "/servers/detail").body["servers"]
+    assert (server["status"], small.volumes.held[volume.id].status) == ("ACTIVE", "in-use")
+    assert small.call("DELETE", f"/servers/{server['id']}").status == 204
+    small.settle()
+    assert {one.id: one.status for one in small.volumes.held.values()} == {volume.id: "available"}
