@@ -286,12 +286,14 @@ class ServerActions:
         return Answer({"server": shown}, headers=(("Location", shown["links"][0]["href"]),))
 
     async def _reimaged(self, db: Connection, call: Call, row: Row, image_id: str) -> bool:
-        """Whether the volume that a server boots from begins again with the image (2.93). Raises Fault 400.
+        """Whether the volume that a server boots from begins again with the image (2.93). Raises Fault 400, 409.
 
         Before that version its volume stays as it is, and only the image that it was made of may be named.
         """
         disks = await servers.disks_of(db, row["id"])
-        root = next(one for one in disks if one["boot_index"] == 0)
+        root = next((one for one in disks if one["boot_index"] == 0), None)
+        if root is None:
+            raise conflict(f"Cannot 'rebuild' instance {row['id']}: it has no root device volume")
         if call.microversion >= (2, 93):
             own = self._service.context()
             try:

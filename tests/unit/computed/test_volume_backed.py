@@ -7,6 +7,7 @@ import json
 import pytest
 
 from authd import limits, services
+from computed import servers
 from computed.fake import Machine
 from core import rows
 from core.database import Connection
@@ -257,3 +258,20 @@ def test_a_rebuild_that_its_volume_would_refuse_is_refused_at_once(
     small.volumes.change(root, status=status)
     assert small.act(name, "rebuild", {"imageRef": OTHER}).status == 400
     assert (small.status(name), machine_of(small, name).power) == ("ACTIVE", "running")
+
+
+def test_a_shelved_server_keeps_the_volume_that_it_boots_from(small: ComputeSite) -> None:
+    """No volume that is attached later would take its place."""
+    name, root = booted(small)
+    small.act(name, "shelve")
+    assert small.call("DELETE", f"/servers/{name}/os-volume_attachments/{root}").status == 403
+
+
+@pytest.mark.parametrize("version", ["2.92", "2.93"])
+def test_a_server_that_has_lost_its_root_volume_is_not_rebuilt(
+    small: ComputeSite, version: str
+) -> None:
+    """Earlier releases let it be detached."""
+    name, root = booted(small)
+    small.volumes.do(lambda db: rows.delete(db, servers.DISKS, servers.DISKS.c.volume_id == root))
+    assert small.act(name, "rebuild", {"imageRef": IMAGE}, version=version).status == 409
