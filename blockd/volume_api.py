@@ -120,7 +120,10 @@ class VolumeAPI:
     async def extend(
         self, db: Connection, context: RequestContext, volume_id: str, size_gb: int
     ) -> None:
-        """Begin to enlarge a volume, attached or not; nothing when it is as large already. Raises NotFound, Refused."""
+        """Begin to enlarge a volume, attached or not; nothing when it is as large already. Raises NotFound, Refused.
+
+        Its size tells whether that has ended well: one that could not be enlarged is what it was.
+        """
         asked = self._asked(context, "volume:extend")
         with refusals():
             row = await _allowed(db, asked, volume_id)
@@ -128,7 +131,14 @@ class VolumeAPI:
                 await volumes.begin(db, self._service, row, VolumeEvent.EXTEND)
                 wait_s, job = await names.patience_s(db, row["engine_id"]), "volume.extend"
                 await work.add(
-                    db, self._service, asked, job, volume_id, deadline_s=wait_s, size=size_gb
+                    db,
+                    self._service,
+                    asked,
+                    job,
+                    volume_id,
+                    deadline_s=wait_s,
+                    size=size_gb,
+                    unmarked=True,
                 )
 
     async def attachment_create(

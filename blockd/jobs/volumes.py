@@ -186,8 +186,8 @@ async def _came_to_nothing(db: Connection, service: Service, work: Row, mark: Vo
 
 
 async def on_extend_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
-    """Marked; nothing has been lost."""
-    await volumes.move(db, service, work["subject_id"], VolumeEvent.NOT_EXTENDED)
+    """Nothing has been lost."""
+    await _came_to_nothing(db, service, work, VolumeEvent.NOT_EXTENDED)
     await messages.tell(db, service, work, f"extend volume:{reason}")
 
 

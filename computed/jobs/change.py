@@ -6,6 +6,7 @@ from functools import partial
 
 from computed import servers, states
 from computed.jobs import parts
+from computed.jobs.move import bring, settle
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of
 from computed.port import STOPPED
 from computed.service import Service
@@ -19,7 +20,7 @@ async def rescue(service: Service, work: Row) -> Finish:
     job = ServerJob(service, work)
     row = await job.server()
     disk_id = job.asked["disk_id"]
-    await parts.make_disks(job, row["host"])
+    await settle(job, row["host"])
     if row["rescue"] is None:
         await job.off()
         await job.change(rescue={"disk_id": disk_id})
@@ -79,11 +80,7 @@ async def rebuild(service: Service, work: Row) -> Finish:
         now = await _row(job, disk_id)
         now["size_gb"] = made["size_gb"]
         await parts.connect_disk(job, now, row["host"], partial(_swap, job.server_id, disk_id))
-    if job.asked["was"] != states.STOPPED:
-        await job.on()
-    else:
-        await job.off()
-    await parts.complete_disks(job)
+    await bring(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
     for disk in await job.disks():
         if disk["source"] == "replaced":
             await parts.drop_disk(job, disk, with_volume=True)

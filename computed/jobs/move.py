@@ -17,8 +17,8 @@ MIGRATIONS = tables.migration
 ENDED = frozenset({"confirmed", "reverted", "done", "error"})
 
 
-async def bring(job: ServerJob, host: str, *, power_on: bool) -> None:
-    """Disks and ports to a host, and the machine there; it has left the one before."""
+async def settle(job: ServerJob, host: str) -> None:
+    """Disks and ports to a host, and the machine there; it has left the one before. Whatever starts a server in error does this first."""
     for disk in await job.disks():
         if disk["connection"] and disk["connection"].get("at") != host:
             await parts.disconnect_disk(job, disk)
@@ -28,12 +28,13 @@ async def bring(job: ServerJob, host: str, *, power_on: bool) -> None:
         await servers.change(db, job.service, job.server_id, present=True)
 
     await parts.make_disks(job, host, arrive)
-    if power_on:
-        await job.on()
-        await parts.complete_disks(job)
-    else:
-        await job.off()
-        await parts.complete_disks(job)
+
+
+async def bring(job: ServerJob, host: str, *, power_on: bool) -> None:
+    """The same, until the machine is on or off there."""
+    await settle(job, host)
+    await (job.on() if power_on else job.off())
+    await parts.complete_disks(job)
 
 
 async def resize(service: Service, work: Row) -> Finish:
@@ -188,7 +189,7 @@ async def shelve(service: Service, work: Row) -> Finish:
     """Off, an image of its disk (no bytes are copied), and away from its host, whose resources others may have."""
     job = ServerJob(service, work)
     row = await job.server()
-    if row["present"]:
+    if row["present"] or row["task_state"] != "shelving_offloading":
         await job.off()
         if job.asked.get("image_id"):
             await job.change(task_state="shelving_image_uploading")

@@ -61,7 +61,8 @@ async def attach_disk(service: Service, work: Row) -> Finish:
         return concluding(job, row)
     await parts.connect_disk(job, disk, row["host"])
     attachment_id = disk["attachment_id"]
-    await job.until(lambda one: attachment_id in one["seen"]["disks"])
+    if row["present"]:
+        await job.until(lambda one: attachment_id in one["seen"]["disks"])
 
     async def finish(db: Connection) -> None:
         await parts.complete(db, service, job.server_id)

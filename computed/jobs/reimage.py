@@ -10,6 +10,7 @@ from functools import partial
 from computed import guest, making, servers, states
 from computed.jobs import parts
 from computed.jobs.change import lacks_disk, on_power_failure
+from computed.jobs.move import bring
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended
 from computed.service import Service
 from core.database import Connection
@@ -30,10 +31,7 @@ async def rebuild(service: Service, work: Row) -> Finish:
         image = job.asked.get("image", row["image"])
         await _plug_as_told(job, guest.disk_bus(image.get("properties", {})))
         await job.change(task_state="rebuild_spawning", progress=IMAGED, image=image)
-    await parts.connect_disk(job, await _root(job), row["host"])
-    if job.asked["was"] != states.STOPPED:
-        await job.on()
-    await parts.complete_disks(job)
+    await bring(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
     end = states.STOPPED if job.asked["was"] == states.STOPPED else states.ACTIVE
 
     async def finish(db: Connection) -> None:

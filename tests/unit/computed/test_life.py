@@ -8,6 +8,7 @@ import pytest
 
 from computed import servers
 from computed.states import status_of
+from core.errors import Refused
 from tests.compute_site import IMAGE, NETWORK, ComputeSite
 
 
@@ -354,6 +355,69 @@ def test_a_volume_that_could_not_be_enlarged_goes_where_its_server_goes(small: C
     small.act(name, "resize", {"flavorRef": "2"})
     assert small.status(name) == "VERIFY_RESIZE"
     assert sorted(one.size_gb for one in small.volumes.held.values()) == [1, 2]
+
+
+def refuse(*_: object) -> Any:
+    """What a block daemon does that is of no use for a while."""
+    raise Refused("Broken", "the daemon cannot")
+
+
+def test_a_server_that_could_not_be_resized_can_be_saved_and_shelved(small: ComputeSite) -> None:
+    """Its own disk is what it was, and its user, who does not see it, could take no mark from it."""
+    name = small.boot()["id"]
+    daemon: Any = small.volumes.service.nodes.exports("")
+    daemon.resize = refuse
+    small.act(name, "resize", {"flavorRef": "2"})
+    assert small.status(name) == "ERROR"
+    small.act(name, "reboot", {"type": "HARD"})
+    image_id = small.act(name, "createImage", {"name": "saved"}).body["image_id"]
+    assert small.images.held[image_id].status == "active"
+    small.act(name, "shelve")
+    assert small.status(name) == "SHELVED_OFFLOADED"
+
+
+def stranded(site: ComputeSite, **attributes: Any) -> str:
+    """A server that has left one host and never came to the next."""
+    name: str = site.boot(**attributes)["id"]
+    site.steps.meanwhile["export.close"] = refuse
+    site.act(name, "migrate", who="admin")
+    assert (site.status(name), machines(site)) == ("ERROR", {})
+    return name
+
+
+@pytest.mark.parametrize("on_volume", [False, True])
+@pytest.mark.parametrize(
+    ("action", "key", "end"),
+    [("rescue", "rescue_image_ref", "RESCUE"), ("rebuild", "imageRef", "ACTIVE")],
+)
+def test_a_server_whose_move_has_failed_is_rescued_and_rebuilt(
+    small: ComputeSite, action: str, key: str, end: str, *, on_volume: bool
+) -> None:
+    """On the host that it was to go to, which has not heard of it yet, and with all of its disks."""
+    root = {"boot_index": 0, "uuid": IMAGE, "source_type": "image", "destination_type": "local"}
+    if on_volume:
+        root |= {"destination_type": "volume", "volume_size": 1}
+    data = {"uuid": small.volumes.add().id, "source_type": "volume", "destination_type": "volume"}
+    image = None if on_volume else IMAGE
+    name = stranded(small, imageRef=image, block_device_mapping_v2=[root, data])
+    small.act(name, action, {key: IMAGE})
+    assert (small.status(name), machines(small)) == (end, {name: "running"})
+    host = small.show(name)["OS-EXT-SRV-ATTR:host"]
+    assert {one["connection"]["at"] for one in small.volumes.rows(servers.DISKS)} == {host}
+
+
+def test_a_server_whose_move_has_failed_takes_volumes_and_is_shelved(small: ComputeSite) -> None:
+    """Once it has been stopped, it is as any other that is off, though it has no machine."""
+    name, volume = stranded(small), small.volumes.add()
+    small.act(name, "os-stop")
+    asked = {"volumeAttachment": {"volumeId": volume.id}}
+    assert small.call("POST", f"/servers/{name}/os-volume_attachments", asked).status == 200
+    small.settle()
+    assert small.volumes.held[volume.id].status == "in-use"
+    small.act(name, "shelve")
+    assert [one.status for one in small.images.held.values()] == ["active", "active"]
+    small.act(name, "unshelve")
+    assert small.status(name) == "ACTIVE"
 
 
 def test_a_server_is_evacuated_from_a_host_that_died(small: ComputeSite) -> None:
