@@ -20,6 +20,8 @@ async def rescue(service: Service, work: Row) -> Finish:
     job = ServerJob(service, work)
     row = await job.server()
     disk_id = job.asked["disk_id"]
+    if not row["present"]:  # or its machine would begin with the disk that it is rescued from
+        await job.off()
     await settle(job, row["host"])
     if row["rescue"] is None:
         await job.off()

@@ -28,7 +28,7 @@ async def rebuild(service: Service, work: Row) -> Finish:
     if job.asked["image_id"] and row["progress"] < IMAGED:
         await job.change(task_state="rebuild_block_device_mapping")
         await _begin_again(job, job.asked["image_id"])
-        image = job.asked.get("image", row["image"])
+        image: Row = job.asked.get("image") or row["image"]
         await _plug_as_told(job, guest.disk_bus(image.get("properties", {})))
         await job.change(task_state="rebuild_spawning", progress=IMAGED, image=image)
     await bring(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
