@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from datetime import UTC, datetime
 from functools import wraps
 from typing import Any
 from urllib.parse import parse_qsl
@@ -85,6 +86,7 @@ class Prometheus:
             for methods, path, rule, handler in several
             for method in methods
         ]
+        found.append(Route("GET", f"{TOP}/status/runtimeinfo", PUBLIC, told(self.runtime)))
         write = Route(
             "POST",
             f"{TOP}/write",
@@ -208,6 +210,12 @@ class Prometheus:
             for one in found
             if wanted in {None, "", one.labels[NAME]}
         }
+
+    async def runtime(self, call: Call) -> dict[str, str]:
+        """By which clients see, without credentials, that somebody is here: the time, and nothing of the process."""
+        del call
+        now = datetime.fromtimestamp(self._service.now_us() / 1e6, UTC)
+        return {"serverTime": now.isoformat().replace("+00:00", "Z")}
 
     async def build(self, call: Call) -> dict[str, str]:
         """Whose language is spoken."""
