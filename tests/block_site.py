@@ -20,11 +20,11 @@ from blockd.rules import RULES
 from blockd.service import Service
 from core import keyring as keys
 from core import rows
-from core.api.fault import conflict, unauthorized
+from core.api.fault import unauthorized
 from core.authenticator import Authenticator
 from core.bearer import audit_text, seal
-from core.callbacks import Callbacks, Event
-from core.database import Connection, migrate
+from core.callbacks import Callbacks
+from core.database import migrate
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.http import Request
 from core.identity import Identity
@@ -227,18 +227,6 @@ class MemoryChunks:
         return sorted(name for name in held if name.startswith(prefix))[:2]
 
 
-class Servers:
-    """What Compute says of attachments: `using` are those that a server uses."""
-
-    def __init__(self, callbacks: Callbacks) -> None:
-        self.using: set[str] = set()
-        callbacks.subscribe(self.check, "attachment", Event.BEFORE_DELETE)
-
-    async def check(self, db: Connection, ids: Sequence[str]) -> None:
-        if self.using & set(ids):
-            raise conflict("Detach the volume using the Compute API")
-
-
 class BlockSite:
     """The API behind one method, `call`; work is done when a test says `settle`, or after every call."""
 
@@ -256,7 +244,6 @@ class BlockSite:
         self.callbacks = Callbacks()
         self.chunks = MemoryChunks()
         self.policy_file = directory / "policy" / "block.yaml"
-        self.servers = Servers(self.callbacks)
         self.images = Images(self, directory)
         self.service = Service(
             self.env,

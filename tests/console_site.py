@@ -23,7 +23,6 @@ from apid.plane import compose
 from apid.remote import Remote
 from apid.storage import account_in
 from authd.doors import door
-from core.api.client import Reply
 from core.http import Request, Response
 from core.installation import Config, Installation, Secrets
 from core.metrics import Metrics
@@ -52,25 +51,6 @@ SECRETS = Secrets(
 ADDRESS = "http://cloud.test:5000"
 TURN_S = 0.01
 TURNS = 1000
-
-
-class Accounts:
-    """The object store as far as it tells and limits what accounts hold."""
-
-    def __init__(self) -> None:
-        self.quotas: dict[str, str] = {}
-
-    async def call(
-        self, method: str, path: str, body: bytes = b"", *, headers: dict[str, str]
-    ) -> Reply:
-        """Totals of an account, which has no buckets, or its limit changed."""
-        del body
-        if path.count("/") > 2 or "bulk-delete" in path:
-            return Reply(404, {}, b"")
-        if method == "POST":
-            self.quotas[path] = headers["X-Account-Quota-Bytes"]
-        quota = {"x-account-quota-bytes": self.quotas[path]} if path in self.quotas else {}
-        return Reply(200, {"x-account-bytes-used": "3000000000", **quota}, b"[]")
 
 
 def check_page(text: str) -> None:
@@ -113,8 +93,9 @@ class ConsoleSite:
         exports = Exports(self.volumes.for_service(BLOCK_STORAGE), lambda _: 0)
         measures = LocalMeasures(MemoryPoints())
         remote = Remote(self.volumes.for_service, Nodes(exports), Chunks(), Agents(), measures)
+        self.store = store = Objects(self.env, authority, "region")
         if objects:
-            self.objects = Objects(self.env, authority, "region")
+            self.objects = store
             remote = remote._replace(account_of=partial(account_in, self.objects.model))
         plane = await compose(authority, remote, installation, config)
         self.plane, apps = plane, list(plane.apps)
@@ -129,7 +110,7 @@ class ConsoleSite:
             self.calls.append(f"{request.method} {request.path}")
             return await mounts.handle(request)
 
-        client: Any = self.objects or Accounts()
+        client: Any = store
         place = "http://cloud.test:8080", 8080, "region"
         self.site = Site(self.env, counted, client, *place, Tickets(self.env))
         self.console = Console(self.site)

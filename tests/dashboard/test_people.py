@@ -11,6 +11,7 @@ import yaml
 from authd import grants, roles, users
 from dashboard.people import grants_of, roles_of
 from dashboard.projects import RESOURCES, Limit, heading
+from proxy.store.record import Draft, ObjectName
 from tests.console_site import ConsoleSite, Person
 from tests.dashboard.visitor import Seen
 
@@ -190,6 +191,10 @@ def test_members_see_what_they_may(site: ConsoleSite, admin: Person) -> None:
 def test_limits_are_changed(site: ConsoleSite, admin: Person) -> None:
     """Those that differ, in people's units, of every service; of another project also those on objects."""
     place = admin.post("/console/projects", name="mercury").path + "/limits"
+    account = f"AUTH_{place.split('/')[-2]}"
+    site.run(site.store.model.create_container(account, "c", policy=None, change={}))
+    draft = Draft("", {}, etag="e")
+    site.run(site.store.model.put_bytes(ObjectName(account, "c", "o"), bytes(2000), draft))
     page = admin.get(place)
     assert len(site.calls) <= API_CALLS_MAX
     names = page.values("//input[@inputmode]/@name")
@@ -206,7 +211,9 @@ def test_limits_are_changed(site: ConsoleSite, admin: Person) -> None:
         **fields,
         **changed,
     }
-    assert "Used up: size of objects" in page.main
+    assert "Used up" not in page.main
+    used_up = admin.post(place, **{**fields, **changed, "Objects.bytes": "0.000001"})
+    assert "Used up: size of objects" in used_up.main
     for nonsense in ("many", "-3", "1e999", "nan"):
         refused = admin.post(place, **{**fields, **changed, "Servers.cores": nonsense})
         assert "a number, or nothing" in refused.values("//p[@role='alert']/text()")[0]

@@ -1,0 +1,83 @@
+"""What a server uses is changed and let go by Compute alone (CVE-2023-2088): Block Storage asks it, in the same transaction."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from blockd import attachments
+from core import rows
+from tests.compute_site import ComputeSite
+
+CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}
+
+
+class Attaching:
+    """A server has been asked to take a volume."""
+
+    def __init__(self, site: ComputeSite) -> None:
+        self.site, self.server, self.volume = site, site.boot()["id"], site.volumes.add().id
+        wanted = {"volumeAttachment": {"volumeId": self.volume}}
+        path = f"/servers/{self.server}/os-volume_attachments"
+        assert site.call("POST", path, wanted).status == 200
+        held = site.volumes.attachments.items()
+        (self.id,) = (name for name, (volume, *_) in held if volume == self.volume)
+        self.action, self.path = f"/volumes/{self.volume}/action", f"/attachments/{self.id}"
+
+    def ask(self, method: str, path: str, body: Any = None, who: str = "demo") -> int:
+        """The status of a request to Block Storage."""
+        block = {"prefix": "/volume/v3", "version": "volume 3.70"}
+        return self.site.call(method, path, body, who=who, **block).status  # type: ignore[arg-type]
+
+    @property
+    def status(self) -> str:
+        """Of the volume."""
+        return self.site.volumes.held[self.volume].status
+
+
+@pytest.fixture
+def one(tmp_path: Path) -> Iterator[Attaching]:
+    with contextlib.closing(ComputeSite(tmp_path)) as site:
+        yield Attaching(site)
+
+
+def test_no_action_takes_a_volume_from_its_server(one: Attaching) -> None:
+    """Not the old ones, not by force, and not by an administrator."""
+    one.site.settle()
+    for body in (
+        {"os-detach": {}},
+        {"os-terminate_connection": {"connector": {"ip": "192.0.2.1"}}},
+        {"os-force_detach": {"connector": CONNECTOR}},
+        {"os-force_delete": {}},
+        {"os-reset_status": {"status": "available", "attach_status": "detached"}},
+    ):
+        assert one.ask("POST", one.action, body, "admin") == 409, body
+    assert one.status == "in-use"
+    one.site.call("DELETE", f"/servers/{one.server}/os-volume_attachments/{one.volume}")
+    one.site.settle()
+    assert one.status == "available"
+
+
+def test_nobody_else_changes_an_attachment_that_is_on_its_way(one: Attaching) -> None:
+    """He does not complete it, say whose it is, or have its way opened for himself."""
+    before = one.site.volumes.rows(attachments.TABLE)
+    for request in (
+        ("POST", one.action, {"os-attach": {"host_name": "mine", "mountpoint": "/dev/x"}}),
+        ("POST", one.action, {"os-initialize_connection": {"connector": CONNECTOR}}),
+        ("PUT", one.path, {"attachment": {"connector": CONNECTOR}}),
+        ("POST", f"{one.path}/action", {"os-complete": None}),
+    ):
+        assert one.ask(*request) == 409, request
+    assert one.site.volumes.rows(attachments.TABLE) == before
+
+
+def test_a_server_keeps_its_attachment_whatever_that_says_of_itself(one: Attaching) -> None:
+    """Compute knows what it uses; `instance_uuid` is anybody's word."""
+    one.site.volumes.do(
+        lambda db: rows.update(db, attachments.TABLE, one.id, {"instance_id": None})
+    )
+    assert one.ask("DELETE", one.path) == 409
