@@ -19,7 +19,7 @@ from blockd.tables import unmanaged
 from core import rows
 from core.api.context import RequestContext
 from core.api.fault import Fault, bad_request
-from core.database import Connection, changed
+from core.database import Connection, changed, happened
 from core.errors import NotFound
 from core.rows import Row
 from volume.port import SnapshotInfo, VolumeInfo
@@ -67,6 +67,7 @@ async def forget_volume(db: Connection, row: Row) -> None:
     )
     await rows.delete(db, volumes.TABLE, volumes.TABLE.c.id == row["id"])
     changed(db, "volume", row["id"])
+    happened(db, "volume", "delete", row)
 
 
 async def take_volume(db: Connection, service: Service, context: RequestContext, given: Row) -> Row:
@@ -95,6 +96,7 @@ async def take_volume(db: Connection, service: Service, context: RequestContext,
     )
     await rows.insert(db, volumes.TABLE, row)
     changed(db, "volume", row["id"])
+    happened(db, "volume", "create", row)
     await rows.delete(db, TABLE, TABLE.c.engine_id == held["engine_id"])
     return row
 
@@ -155,6 +157,7 @@ async def take_snapshot(
     }
     await rows.insert(db, snapshots.TABLE, row)
     changed(db, "snapshot", row["id"])
+    happened(db, "snapshot", "create", row)
     return row
 
 

@@ -51,7 +51,7 @@ class VolumeEvent(Enum):
     BACK_UP = step("backing-up", *USABLE)
     BACKED_UP = step(AT_REST, "backing-up")
     RESTORE = step("restoring-backup", "available")
-    RESTORED = step(AT_REST, "restoring-backup", "creating")
+    RESTORED = step(AT_REST, "restoring-backup")
     NOT_RESTORED = step("error_restoring", "restoring-backup")
     OFFER = step("awaiting-transfer", "available")
     OFFER_OVER = step(AT_REST, "awaiting-transfer")

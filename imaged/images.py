@@ -197,6 +197,7 @@ async def change(db: Connection, row: Row, now_us: int, **changes: Any) -> Row:
         changed(db, "image", row["id"])
     changes["updated_us"] = now_us
     await rows.update(db, TABLE, row["id"], changes)
+    _tell(db, row, changes.get("status") or row["status"])
     return {**row, **changes}
 
 
@@ -208,8 +209,14 @@ async def move(db: Connection, row: Row, to: str, now_us: int, **changes: Any) -
     same = (TABLE.c.id == row["id"], TABLE.c.status == row["status"])
     if not await rows.update_where(db, TABLE, changes, *same):
         raise conflict(f"Image {row['id']} has changed meanwhile.")
+    _tell(db, row, to)
+    return {**row, **changes}
+
+
+def _tell(db: Connection, row: Row, to: str) -> None:
+    if to == row["status"]:
+        return
     if to == states.DELETED:
         happened(db, "image", "delete", row)
     elif to == states.ACTIVE and row["status"] != states.DEACTIVATED:
         happened(db, "image", "activate", row)
-    return {**row, **changes}

@@ -18,7 +18,7 @@ from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
 from core.api.shape import Attributes, Shape, anything, nullable, text
-from core.database import Connection, changed
+from core.database import Connection, changed, happened
 from core.rows import Row
 
 NAMES: Attributes = {
@@ -250,3 +250,4 @@ class Snapshots:
                 raise bad_request("The volume has had another image since that snapshot.")
             await rows.delete(db, snapshots.TABLE, snapshots.TABLE.c.id == row["id"])
             changed(db, "snapshot", row["id"])
+            happened(db, "snapshot", "delete", row)

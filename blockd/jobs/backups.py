@@ -200,7 +200,7 @@ async def restore(service: Service, work: Row) -> Finish:
             db,
             service,
             volume["id"],
-            VolumeEvent.RESTORED,
+            VolumeEvent.CREATED if asked["fresh"] else VolumeEvent.RESTORED,
             bootable=about.bootable,
             metadata=about.metadata,
             image_metadata=about.image_metadata,

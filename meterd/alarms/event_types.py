@@ -46,6 +46,8 @@ KINDS: Mapping[str, Kind] = {
                 f"{what} failed": f"{_SERVER}.{what}.error"
                 for what in ("create", "rebuild", "resize")
             },
+            "migrate failed": f"{_SERVER}.resize.error",
+            "evacuate failed": f"{_SERVER}.rebuild.error",
         },
         _traits(
             user_id="user_id",

@@ -21,6 +21,7 @@ from core.jobs.worker import Finish, JobHandler
 from core.outside import Outside
 from core.rows import Row
 from meterd.alarms import action, alarms
+from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision
 from meterd.collection.settings import file_in
 from meterd.service import Service
@@ -31,17 +32,33 @@ log = logging.getLogger("ringstack.alarms")
 KIND = "alarm.notify"
 DEADLINE_S = 600
 TIMEOUT_S = 20.0
+WAITING_MAX, PROJECT_WAITING_MAX = (
+    100,
+    1000,
+)  # events that are still to be told, of one alarm and of all
+MINUTE_US = 60_000_000
 # not which address it has: names within the operator's networks are none of a tenant's business
 NOT_ALLOWED = "its host has an address that is not public, or a port that is not allowed"
 JOBS = JobQueue(work, alone=(KIND,))
 
 
 async def announce(db: Connection, service: Service, alarm: Row, decision: Decision) -> None:
-    """Have the actions of a state done. A state that goes on is not announced once more before the last time has been heard."""
+    """Have the actions of a state done.
+
+    A state that goes on is not announced once more before the last time has been heard. Each event is, unless too many wait: that stands in the history.
+    """
     urls = alarm["actions"][decision.state]
-    stays = decision.state == alarm["state"]
-    if not urls or (stays and await JOBS.has(db, alarm["id"], KIND)):
+    if not urls:
         return
+    if decision.state == alarm["state"] and await JOBS.has(db, alarm["id"], KIND):
+        if alarm["type"] != EVENT:
+            return
+        if await _is_full(db, alarm):
+            minute = alarms.time_text(service.now_us() // MINUTE_US * MINUTE_US)
+            why = f"events of the minute from {minute} are not told: too many wait already"
+            for url in urls:
+                await alarms.record_failure(db, service, alarm["id"], url, why)
+            return
     told = {
         "alarm_name": alarm["name"],
         "alarm_id": alarm["id"],
@@ -57,6 +74,14 @@ async def announce(db: Connection, service: Service, alarm: Row, decision: Decis
     job = Job(service.new_id(), KIND, alarm["id"], by, now_us, DEADLINE_S, 0, parameters)
     await JOBS.add(db, job)
     after_commit(db, "alarms", service.wake)
+
+
+async def _is_full(db: Connection, alarm: Row) -> bool:
+    waiting = work, work.c.kind == KIND, work.c.project_id == alarm["project_id"]
+    return (
+        await rows.count(db, *waiting, work.c.subject_id == alarm["id"]) >= WAITING_MAX
+        or await rows.count(db, *waiting) >= PROJECT_WAITING_MAX
+    )
 
 
 async def notify(service: Service, row: Row) -> Finish:

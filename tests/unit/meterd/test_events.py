@@ -3,19 +3,26 @@
 from __future__ import annotations
 
 import contextlib
+import json
+from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
+import sqlalchemy as sa
 
+from computed.servers import JOBS
 from core import rows
 from core.database import Changes, Connection, happened
 from meterd.accounting import holdings
-from meterd.alarms import events
+from meterd.alarms import events, notice
 from meterd.alarms.evaluator import Evaluator
 from meterd.alarms.event import fits
 from meterd.alarms.event_types import KINDS
 from tests.alarm_definitions import on_event
+from tests.compute_below import IMAGE
 from tests.meter_site import MeterSite
+from tests.webhook import Webhook
 
 EVENT = {
     "message_id": "one",
@@ -211,3 +218,206 @@ def test_an_alarm_that_waits_in_vain_says_so(
     assert after_a_look().endswith(reason)
     site.env.advance(60)
     assert site.run(Evaluator(site.meterd).look()) == 0
+
+
+SERVER = "compute.instance."
+
+
+class Listener:
+    """A cloud of its own, with an alarm whose webhook is told every event of a project."""
+
+    def __init__(self, site: MeterSite, webhook: Webhook) -> None:
+        self.site, self.webhook = site, webhook
+        self.alarm = site.make_alarm(on_event(repeat_actions=True, alarm_actions=[webhook.url]))
+
+    def ask(self, method: str, path: str, body: Any = None, **options: Any) -> Any:
+        """A request that is granted; `path` begins with its service."""
+        prefix, _, rest = path[1:].partition("/")
+        reply = self.site.call(method, f"/{rest}", body, prefix=f"/{prefix}", **options)
+        assert reply.status < 300, reply
+        return reply.body
+
+    def events(self) -> list[tuple[str, dict[str, Any]]]:
+        """Types and traits of those since this was asked last."""
+        self.site.settle()
+        self.site.run(self.site.notices.run_until_idle())
+        found = [told["reason_data"]["event"] for _, told in self.webhook.told]
+        self.webhook.told.clear()
+        return [
+            (one["event_type"], {name: value for name, _, value in one["traits"]}) for one in found
+        ]
+
+    def types(self, prefix: str = "") -> list[str]:
+        """What follows a prefix in their types, but for the `update` that comes with most."""
+        names = (name.removeprefix(prefix) for name, _ in self.events() if name.startswith(prefix))
+        return sorted(name for name in names if name != "update")
+
+
+@pytest.fixture
+def listener(tmp_path: Path) -> Iterator[Listener]:
+    with (
+        contextlib.closing(MeterSite(tmp_path)) as site,
+        contextlib.closing(Webhook(site.loop)) as webhook,
+    ):
+        yield Listener(site, webhook)
+
+
+def test_all_that_is_done_with_a_server_is_told(listener: Listener) -> None:
+    site = listener.site
+    name = site.boot()["id"]
+    assert listener.types(SERVER) == ["create.end"]
+    steps: list[tuple[str, Any, str]] = [
+        ("reboot", {"type": "HARD"}, "reboot"),
+        *((one, None, one) for one in ("pause", "unpause", "suspend", "resume")),
+        ("rescue", {}, "rescue"),
+        ("unrescue", None, "unrescue"),
+        ("resize", {"flavorRef": "2"}, "resize"),
+        ("revertResize", None, "resize.revert"),
+        ("migrate", None, "resize"),
+        ("confirmResize", None, "resize.confirm"),
+        ("rebuild", {"imageRef": IMAGE}, "rebuild"),
+        ("createImage", {"name": "copy"}, "snapshot"),
+        *((one, None, one) for one in ("shelve", "unshelve")),
+        ("forceDelete", None, "delete"),
+    ]
+    for action, body, told in steps:
+        assert site.act(name, action, body, who="demo:admin").status < 300, action
+        assert listener.types(SERVER) == [f"{told}.end"], action
+
+
+def test_a_volume_that_comes_to_a_server_and_leaves_it_is_told(listener: Listener) -> None:
+    path = f"/compute/v2.1/servers/{listener.site.boot()['id']}/os-volume_attachments"
+    name = listener.ask("POST", "/volume/v3/volumes", {"volume": {"size": 1}})["volume"]["id"]
+    listener.events()
+    listener.ask("POST", path, {"volumeAttachment": {"volumeId": name}})
+    assert listener.types(SERVER) == ["volume.attach"]
+    listener.ask("DELETE", f"{path}/{name}")
+    assert listener.types(SERVER) == ["volume.detach"]
+
+
+def test_a_server_that_finds_no_host_tells_its_state(listener: Listener) -> None:
+    listener.site.env.advance(600)  # all hosts are silent
+    listener.site.begin()
+    states = {name: traits["state"] for name, traits in listener.events()}
+    assert states == {f"{SERVER}update": "error", f"{SERVER}create.error": "error"}
+
+
+@pytest.mark.parametrize(
+    ("action", "body", "told"),
+    [
+        ("rebuild", {"imageRef": IMAGE}, "rebuild"),
+        ("resize", {"flavorRef": "2"}, "resize"),
+        ("migrate", None, "resize"),
+        ("evacuate", {}, "rebuild"),
+    ],
+)
+def test_what_fails_is_told_by_the_name_that_its_end_would_have(
+    listener: Listener, action: str, body: Any, told: str
+) -> None:
+    site = listener.site
+    server = site.boot()
+    listener.events()
+    if action == "evacuate":
+        dead = server["OS-EXT-SRV-ATTR:host"]
+        site.apis[dead].down = True
+        site.env.advance(20)
+        site.report(next(host for host in site.fakes if host != dead))
+    path = f"/compute/v2.1/servers/{server['id']}/action"
+    listener.ask("POST", path, {action: body}, who="demo:admin", version="2.90")
+    too_late = {"attempts": 1, "deadline_us": 0}
+    site.volumes.do(lambda db: rows.update_where(db, JOBS.table, too_late, sa.true()))
+    assert listener.types(SERVER) == [f"{told}.error"]
+
+
+def test_an_image_is_activated_once_wherever_its_bytes_come_from(listener: Listener) -> None:
+    given = {"disk_format": "raw", "container_format": "bare"}
+    path = f"/image/v2/images/{listener.ask('POST', '/image/v2/images', given)['id']}"
+    assert listener.types("image.") == ["create"]
+    listener.ask("PUT", f"{path}/file", raw=b"1", content_type="application/octet-stream")
+    assert listener.types("image.") == ["activate"]
+    for action in ("deactivate", "reactivate"):
+        listener.ask("POST", f"{path}/actions/{action}")
+    listener.ask("DELETE", path)
+    assert listener.types("image.") == ["delete"]
+    listener.site.act(listener.site.boot()["id"], "createImage", {"name": "copy"})
+    assert listener.types("image.") == ["activate", "create"]
+    name = listener.ask("POST", "/volume/v3/volumes", {"volume": {"size": 1}})["volume"]["id"]
+    listener.events()
+    upload = {"os-volume_upload_image": {"image_name": "copy", "disk_format": "raw"}}
+    listener.ask("POST", f"/volume/v3/volumes/{name}/action", upload)
+    assert listener.types("image.") == ["activate", "create"]
+
+
+def test_volumes_and_snapshots_are_told_by_whatever_way_they_come_and_go(
+    listener: Listener,
+) -> None:
+    def post(path: str, body: Any) -> Any:
+        made = listener.ask("POST", f"/volume/v3{path}", body, who="demo:admin")
+        return made and next(iter(made.values()))
+
+    name = post("/volumes", {"volume": {"size": 1}})["id"]
+    listener.events()
+    backup = post("/backups", {"backup": {"volume_id": name}})["id"]
+    listener.events()
+    pin = post("/snapshots", {"snapshot": {"volume_id": name}})["id"]
+    listener.events()
+    post(f"/backups/{backup}/restore", {"restore": {}})
+    assert listener.types() == ["volume.create.end"]
+    post(f"/backups/{backup}/restore", {"restore": {"volume_id": name}})
+    assert listener.types() == []
+    post(f"/snapshots/{pin}/action", {"os-unmanage": {}})
+    assert listener.types() == ["snapshot.delete.end"]
+    given = {"volume_id": name, "ref": {"source-name": f"snapshot-{pin}"}}
+    pin = post("/os-snapshot-manage", {"snapshot": given})["id"]
+    assert listener.types() == ["snapshot.create.end"]
+    listener.ask("DELETE", f"/volume/v3/snapshots/{pin}")
+    listener.events()
+    post(f"/volumes/{name}/action", {"os-unmanage": {}})
+    assert listener.types() == ["volume.delete.end"]
+    post("/os-volume-manage", {"volume": {"host": "node1", "ref": {"source-name": name}}})
+    assert listener.types() == ["volume.create.end"]
+
+
+def test_floating_addresses_are_told(listener: Listener) -> None:
+    outside = {"network": {"name": "outside", "router:external": True}}
+    network = listener.ask("POST", "/network/v2.0/networks", outside, who="admin")["network"]["id"]
+    subnet = {"network_id": network, "ip_version": 4, "cidr": "203.0.113.0/24"}
+    listener.ask("POST", "/network/v2.0/subnets", {"subnet": subnet}, who="admin")
+    path = "/network/v2.0/floatingips"
+    made = listener.ask("POST", path, {"floatingip": {"floating_network_id": network}})
+    assert listener.types() == ["floatingip.create.end"]
+    listener.ask("DELETE", f"{path}/{made['floatingip']['id']}")
+    assert listener.types() == ["floatingip.delete.end"]
+
+
+def losses(listener: Listener) -> list[str]:
+    """The addresses that have missed something, as the alarm's history has them."""
+    history = listener.ask("GET", f"/alarming/v2/alarms/{listener.alarm['alarm_id']}/history")
+    failed = (one for one in history if one["type"] == "action failed")
+    return [json.loads(one["detail"])["action"] for one in failed]
+
+
+def test_an_alarm_that_repeats_tells_each_event(listener: Listener) -> None:
+    """Also those that come while another is being told."""
+    names = [listener.ask("POST", "/image/v2/images", {})["id"] for _ in range(5)]
+    assert sorted(traits["resource_id"] for _, traits in listener.events()) == sorted(names)
+    assert losses(listener) == []
+
+
+def test_a_storm_of_events_is_bounded_and_its_loss_stands_in_the_history(
+    listener: Listener,
+) -> None:
+    """Once for each minute, so a later storm stands there as well."""
+    site = listener.site
+
+    async def storm() -> None:
+        async with site.database.write() as db:
+            for _ in range(notice.WAITING_MAX + 3):
+                alarms = await rows.rows(db, sa.select(events.TABLE))
+                await events.occurred(db, site.meterd, alarms, EVENT, site.meterd.now_us())
+
+    for count in (1, 2):
+        site.env.advance(61 - site.meterd.now_us() / 1e6 % 60)
+        site.run(storm())
+        assert len(listener.events()) == notice.WAITING_MAX
+        assert losses(listener) == [listener.webhook.url] * count
