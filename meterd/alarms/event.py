@@ -5,6 +5,7 @@ An event is as Ceilometer has it: `{"message_id", "event_type", "generated", "tr
 
 from __future__ import annotations
 
+import contextlib
 import json
 from fnmatch import fnmatchcase
 from typing import Any
@@ -25,11 +26,14 @@ def _holds(condition: Row, event: Row) -> bool:
     found, wanted = _value(condition["field"], event), condition["value"]
     if found is None:
         return False
+    if not condition["type"] and isinstance(found, int):  # as texts, 2 is more than 10
+        with contextlib.suppress(ValueError):
+            wanted = float(wanted)
+    elif condition["type"] in {"", "string"}:
+        found = str(found)
+    else:
+        wanted = typed(wanted, condition["type"])
     try:
-        if condition["type"] in {"", "string"}:
-            found = str(found)
-        else:
-            wanted = typed(wanted, condition["type"])
         return COMPARISONS[condition["op"]](found, wanted)
     except TypeError:  # a text is neither less nor greater than a number
         return False
