@@ -17,6 +17,7 @@ from core.api.fault import Fault, forbidden
 from core.api.route import PUBLIC, Route
 from core.errors import Refused
 from core.turns import give_way, in_turns
+from meterd.collection.settings import file_in
 from meterd.contract import Incoming
 from meterd.prometheus import arguments, remote_write, series
 from meterd.prometheus.fault import QueryFault
@@ -29,6 +30,7 @@ from meterd.service import Service
 TOP = "/api/v1"
 FORM = "application/x-www-form-urlencoded"
 AHEAD_MS = 600_000  # of the cloud's clock; a point of next year would end all those of today
+LATE_MS = 120_000  # by which the next measurement may come after its instant
 KNOWN_MAX = 100_000  # series whose metrics are remembered
 QUERY_S = 60.0
 MATCHES_MAX = 100
@@ -144,6 +146,7 @@ class Prometheus:
             "query": given.get("query", ""),
             **span._asdict(),
             "lookback_ms": arguments.lookback_ms(given),
+            "longer_ms": {} if given.get("lookback_delta") else self._longer_ms(),
         }
         async with asyncio.timeout(timeout_s):
             selectors = await measures.calculate("prometheus.selectors", request)
@@ -151,6 +154,16 @@ class Prometheus:
                 await series.matching(self._database, sight, _matchers(one)) for one in selectors
             ]
             return await measures.calculate("prometheus.query", request | {"series": found})
+
+    def _longer_ms(self) -> dict[str, int]:
+        """How old a sample may be of what the cloud measures so seldom that it would vanish in between, by name."""
+        settings = file_in(self._service.choices).now()
+        return {
+            series.name_of(meter): lasts_ms
+            for part in (settings.servers, settings.levels)
+            if (lasts_ms := part.interval_s * 1000 + LATE_MS) > arguments.LOOKBACK_MS
+            for meter in part.meters
+        }
 
     async def _selected(self, call: Call, given: Sequence[tuple[str, str]]) -> list[Found]:
         """Series that any `match[]` names, all of them without one; with `start` or `end`, those that have a sample then."""

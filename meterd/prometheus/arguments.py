@@ -12,6 +12,11 @@ from meterd.promql.refusal import BAD_DATA, QueryRefused
 
 LOOKBACK_MS = 300_000
 TIME_MS_MAX = 1 << 53
+# as Prometheus's own client says "since ever" and "for ever"
+ENDLESS_MS = {
+    "-292273086-05-16T16:47:06Z": -TIME_MS_MAX,
+    "292277025-08-18T07:12:54.999999999Z": TIME_MS_MAX,
+}
 DURATION = re.compile(
     r"(?:(\d+)y)?(?:(\d+)w)?(?:(\d+)d)?(?:(\d+)h)?(?:(\d+)m)?(?:(\d+)s)?(?:(\d+)ms)?"
 )
@@ -30,8 +35,10 @@ def _wrong(name: str, why: str) -> QueryRefused:
     return QueryRefused(f'invalid parameter "{name}": {why}', BAD_DATA)
 
 
-def time_ms(name: str, text: str) -> int:
-    """Seconds since 1970 UTC with fractions, or RFC 3339. Raises QueryRefused."""
+def time_ms(name: str, text: str, *, is_bound: bool = False) -> int:
+    """Seconds since 1970 UTC with fractions, or RFC 3339; a bound may be beyond all times. Raises QueryRefused."""
+    if is_bound and text in ENDLESS_MS:
+        return ENDLESS_MS[text]
     try:
         seconds = float(text)
     except ValueError:
@@ -42,9 +49,9 @@ def time_ms(name: str, text: str) -> int:
         if found.tzinfo is None:
             raise _wrong(name, f'"{text[:80]}" has no time zone') from None
         seconds = found.timestamp()
-    if not math.isfinite(seconds) or abs(seconds * 1000) > TIME_MS_MAX:
+    if not math.isfinite(seconds) or (abs(seconds * 1000) > TIME_MS_MAX and not is_bound):
         raise _wrong(name, f'"{text[:80]}" is no time')
-    return round(seconds * 1000)
+    return round(max(-TIME_MS_MAX, min(seconds * 1000, TIME_MS_MAX)))
 
 
 def duration_ms(name: str, text: str) -> int:
@@ -86,7 +93,9 @@ def span(given: Mapping[str, str]) -> Span:
 def times(given: Mapping[str, str]) -> dict[str, int]:
     """`start_ms` and `end_ms` of a question about series, as far as it names them. Raises QueryRefused."""
     return {
-        f"{name}_ms": time_ms(name, given[name]) for name in ("start", "end") if given.get(name)
+        f"{name}_ms": time_ms(name, given[name], is_bound=True)
+        for name in ("start", "end")
+        if given.get(name)
     }
 
 

@@ -252,6 +252,11 @@ def _own(sight: Sight, name: str | None) -> Source:
     return Source(ids, every, METRICS.c.id, _measured, {sight.project_id})
 
 
+def name_of(meter: str) -> str:
+    """What the series of a meter are called."""
+    return OWN + STRANGE.sub("_", meter)
+
+
 def _measured(row: Row) -> Found:
     return Found(row["id"], _labels(row))
 
@@ -262,7 +267,7 @@ def _labels(row: Row) -> Labels:
     resource = row["original_resource_id"]
     told: dict[str, Any] = {
         LEADING.sub("_", STRANGE.sub("_", parts[0])): parts[2] if len(parts) > 2 else resource,
-        NAME: OWN + STRANGE.sub("_", row["name"]),
+        NAME: name_of(row["name"]),
         "publisher": "ceilometer",
         "type": parts[1] if len(parts) > 1 else parts[0],
         "counter": row["name"],

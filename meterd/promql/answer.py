@@ -31,7 +31,10 @@ VALUES_MAX = 2_000_000  # in one answer
 
 
 class Asked(msgspec.Struct, frozen=True):
-    """A query. `step_ms` is 0 for one moment. `series`: of each selector, in the order of `selectors`, the caller's metrics with their labels."""
+    """A query. `step_ms` is 0 for one moment. `series`: of each selector, in the order of `selectors`, the caller's metrics with their labels.
+
+    `longer_ms` stands for `lookback_ms` with series of some names.
+    """
 
     query: str
     start_ms: int
@@ -39,6 +42,7 @@ class Asked(msgspec.Struct, frozen=True):
     step_ms: int = 0
     lookback_ms: int = 300_000
     series: list[list[tuple[str, dict[str, str]]]] = []
+    longer_ms: dict[str, int] = {}
 
 
 def _needs(asked: Asked, root: Any) -> dict[Selector, tuple[int, int]]:
@@ -67,11 +71,14 @@ async def evaluate(points: Points, request: Any) -> dict[str, Any]:
     if len(needs) != len(asked.series):
         raise QueryRefused("the series of each selector have to be given", "bad_data")
     held: dict[Selector, list[tuple[Labels, Samples]]] = {}
-    count = 0
+    count, query = 0, Query(asked.start_ms, asked.end_ms, asked.lookback_ms, asked.longer_ms)
     for selector, series in zip(needs, asked.series, strict=True):
-        held[selector] = await _read(points, series, *needs[selector], SAMPLES_MAX - count)
+        first_ms, last_ms = needs[selector]
+        if series:
+            first_ms -= max(query.lookback_of(labels) for _, labels in series) - asked.lookback_ms
+        held[selector] = await _read(points, series, first_ms, last_ms, SAMPLES_MAX - count)
         count += sum(len(samples.times) for _, samples in held[selector])
-    evaluation = Evaluation(Query(asked.start_ms, asked.end_ms, asked.lookback_ms), held)
+    evaluation = Evaluation(query, held)
     return await turns_aside(partial(_answered, evaluation, asked, root, times))
 
 

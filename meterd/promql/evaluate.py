@@ -42,6 +42,11 @@ class Query(NamedTuple):
     start_ms: int
     end_ms: int
     lookback_ms: int
+    longer_ms: Mapping[str, int]
+
+    def lookback_of(self, labels: Labels) -> int:
+        """How old the last sample of a series may be."""
+        return self.longer_ms.get(labels.get(NAME, ""), self.lookback_ms)
 
 
 class Evaluation:
@@ -117,7 +122,7 @@ class Evaluation:
             place = np.searchsorted(samples.times, moved, side="right") - 1
             at = np.maximum(place, 0)
             values = samples.values[at]
-            fresh = samples.times[at] >= moved - self._query.lookback_ms
+            fresh = samples.times[at] >= moved - self._query.lookback_of(labels)
             present = (place >= 0) & fresh & (values.view(np.int64) != STALE_BITS)
             if present.any():
                 told = samples.times[at] / 1000 if when else values

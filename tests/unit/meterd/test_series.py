@@ -342,3 +342,12 @@ def test_series_and_labels_are_of_the_time_that_is_asked_for(
     assert sorted(one["age"] for one in ask(site, "series", **given)) == found
     assert ask(site, "label/age/values", **given) == found
     assert [one for one in ask(site, "labels", **given) if one in ages] == found
+
+
+def test_all_time_may_be_asked_for_as_prometheus_s_own_client_does(site: MeterSite) -> None:
+    assert send(site, {"__name__": "always"}, 1).status == 204
+    first, last = "-292273086-05-16T16:47:06Z", "292277025-08-18T07:12:54.999999999Z"
+    for times in ({"start": first, "end": last}, {"end": "9999999999999"}):
+        assert "always" in ask(site, "label/__name__/values", **times)
+    for times in ({"start": last}, {"end": first}):
+        assert ask(site, "label/__name__/values", **times) == []
