@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import datetime as dt
 import math
 from collections.abc import Mapping
 from typing import Any
@@ -22,6 +23,7 @@ from meterd.alarms.definition import (
     basic_rules,
 )
 from meterd.alarms.evaluation import Statistics
+from meterd.collection.settings import file_in
 from meterd.metrics.creator import creator_of
 from meterd.metrics.fault import InputFault
 from meterd.metrics.operations import ACROSS
@@ -58,7 +60,10 @@ async def statistics(service: Service, alarm: Row, rule: Row, now_us: int) -> St
         return Statistics((), absent(rule, _message(answer)))
     if status >= 300:
         return Statistics((), f"{FAILED}{_message(answer)} (HTTP {status})")
-    return read(rule, answer)
+    is_traffic = rule.get("metric") in file_in(service.choices).now().traffic
+    return read(
+        rule, answer, now_us if is_traffic and rule["aggregation_method"] == "sum" else None
+    )
 
 
 def question(rule: Row, now_us: int) -> tuple[str, str, Any]:
@@ -90,8 +95,8 @@ def question(rule: Row, now_us: int) -> tuple[str, str, Any]:
     return "POST", f"{METRIC}/aggregates?{urlencode({**common, 'needed_overlap': 0})}", body
 
 
-def read(rule: Row, answer: Any) -> Statistics:
-    """Values of an answer, the oldest first. Pure."""
+def read(rule: Row, answer: Any, counted_until_us: int | None = None) -> Statistics:
+    """Values of an answer, the oldest first; `counted_until_us` is given for sums of traffic. Pure."""
     try:
         if rule["type"] == PROMETHEUS:
             data = answer["data"]
@@ -99,12 +104,25 @@ def read(rule: Row, answer: Any) -> Statistics:
             pairs = [data["result"]] if is_scalar else [one["value"] for one in data["result"]]
             return Statistics(_finite(value for _, value in pairs))
         measures = answer["measures"]["aggregated"] if isinstance(answer, Mapping) else answer
-        wanted = [value for _, span, value in measures if span == rule["granularity"]]
+        known = [(time, value) for time, span, value in measures if span == rule["granularity"]]
+        wanted = [value for _, value in known]
+        if counted_until_us is not None:
+            wanted = _with_idle(rule, dict(known), counted_until_us // SECOND_US)
     except (KeyError, TypeError, ValueError):
         return Statistics((), f"{FAILED}the answer cannot be read")
     if not wanted:
         return Statistics((), NO_STEP.format(rule["granularity"]))
     return Statistics(_finite(wanted[-rule["evaluation_periods"] :]))
+
+
+def _with_idle(rule: Row, known: Mapping[str, Any], now_s: int) -> list[Any]:
+    """Nothing is written of a period without traffic: where values are too few, the last such periods that are over count as 0."""
+    step_s, periods = rule["granularity"], rule["evaluation_periods"]
+    values = {dt.datetime.fromisoformat(time).timestamp(): value for time, value in known.items()}
+    for back in range(1, periods + 1):
+        if len(values) < periods:
+            values.setdefault((now_s // step_s - back) * step_s, 0)
+    return [values[time_s] for time_s in sorted(values)]
 
 
 def _finite(values: Any) -> list[float]:

@@ -15,12 +15,14 @@ from core.errors import Unavailable
 from core.http_message import Request, Response
 from core.traffic import BUCKETS_MAX, Report
 from dashboard.measurements import bucket_expression, volume_expression
+from meterd.alarms.evaluator import Evaluator
 from meterd.collection.levels import IS_BUCKET, Levels
 from meterd.collection.register import Register
 from meterd.collection.settings import SettingsFile
 from meterd.service import Account
 from proxy.store.record import Draft, ObjectName
 from proxy.traffic import PLACE, Traffic
+from tests.alarm_definitions import threshold
 from tests.compute_site import PROJECTS
 from tests.meter_site import MeterLink, MeterSite
 from tests.unit.meterd.test_series import ask
@@ -203,3 +205,45 @@ def test_the_console_finds_a_volume_among_the_disks_of_its_server(own: MeterSite
     assert drawn(own, volume_expression(volume, 60)).keys() == {"volume.size", *speeds}
     volume["attachments"][0]["attached_at"] = "2100-01-01T00:00:00.000000"
     assert drawn(own, volume_expression(volume, 60)) == {"volume.size": 2}
+
+
+@pytest.mark.parametrize("minutes", [5, 10])
+def test_a_size_is_there_until_the_next_look_and_not_for_ever(own: MeterSite, minutes: int) -> None:
+    """That look comes some seconds after its instant. Who names a `lookback_delta` gets that."""
+    own.choose(f"levels: {{interval: {minutes} minutes}}")
+    own.run(Levels(own.meterd).look())
+    size = "ceilometer_storage_objects_size"
+    (one,) = ask(own, "query", query=f"timestamp({size})")["result"]
+    next_s = float(one["value"][1]) + 60 * minutes
+    for query in (size, '{counter="storage.objects.size"}'):
+        assert len(ask(own, "query", query=query, time=next_s + 30)["result"]) == 1
+    assert ask(own, "query", query=size, time=next_s + 300)["result"] == []
+    assert ask(own, "query", query=size, time=next_s + 30, lookback_delta="5m")["result"] == []
+
+
+@pytest.mark.parametrize("periods", [1, 3])
+@pytest.mark.parametrize("kind", ["resources", "aggregation_by_resources"])
+def test_an_alarm_on_traffic_is_ok_when_there_is_none(
+    own: MeterSite, kind: str, periods: int
+) -> None:
+    """But nothing is known of what is not counted any more."""
+    door = Door(own)
+    for _ in range(periods + 2):
+        door.answer("a", Response(200, body=bytes(100)))
+        door.tell()
+    name, kind = resources(own)["a"]["id"], f"gnocchi_{kind}_threshold"
+    rule = threshold(aggregation_method="sum", evaluation_periods=periods, metric=BUCKET_OUT)
+    rule["resource_type"] = "swift_account"
+    rule |= {"query": f'{{"=": {{"id": "{name}"}}}}'} if "_by_" in kind else {"resource_id": name}
+    made = own.make_alarm({"name": "out", "type": kind, f"{kind}_rule": rule})
+    door.answer("a", Response(200, body=bytes(100)))
+    door.tell()
+    states = []
+    for _ in range(periods + 4):
+        own.run(Evaluator(own.meterd).look())
+        states.append(own.seen_alarm(made)["state"])
+        own.env.advance(61)
+    assert (set(states), states[-1]) == ({"alarm", "ok"}, "ok")
+    own.choose("traffic: {meters: []}")
+    own.look_at_alarms()
+    assert own.seen_alarm(made)["state"] == "insufficient data"
