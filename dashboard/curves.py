@@ -43,15 +43,16 @@ def rounded_up(value: float) -> float:
 def path_of(
     points: Sequence[Point], start_s: float, end_s: float, step_s: float, top: float
 ) -> str:
-    """A line through points, broken where measurements are missing."""
-    parts, before = [], -math.inf
+    """A line through points, broken where measurements are missing. A point without neighbours is a short line, or nobody would see it."""
+    runs, before = list[list[str]](), -math.inf
     for time_s, value in points:
         x = WIDTH * (time_s - start_s) / max(end_s - start_s, 1)
         y = HEIGHT - HEIGHT * min(max(value / top, 0), 1)
-        sign = "M" if time_s - before > GAP_STEPS * step_s else "L"
-        parts.append(f"{sign}{x:.1f} {y:.1f}")
+        if time_s - before > GAP_STEPS * step_s:
+            runs.append([])
+        runs[-1].append(f"{x:.1f} {y:.1f}")
         before = time_s
-    return "".join(parts)
+    return "".join(f"M{'L'.join(run)}{'' if len(run) > 1 else 'm-8 0h16'}" for run in runs)
 
 
 def chart_of(

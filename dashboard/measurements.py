@@ -14,6 +14,7 @@ from core.http_message import Response
 from dashboard import curves, volumes
 from dashboard.curves import Point
 from dashboard.page import show, size
+from dashboard.s3 import bucket_of
 from dashboard.servers import SERVICE as COMPUTE
 from dashboard.servers import TOP, VERSION, server_url
 from dashboard.visit import Visit, checked
@@ -63,7 +64,7 @@ def _speed(value: float) -> str:
 
 
 def _often(value: float) -> str:
-    return f"{60 * value:,.1f} a minute"
+    return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
 DISKS = Kind(
@@ -85,7 +86,7 @@ TRAFFIC = Kind(
     {"out": f"{BUCKET}objects.outgoing.bytes", "in": f"{BUCKET}objects.incoming.bytes"},
     _speed,
 )
-REQUESTS = Kind("Requests", {"answered": f"{BUCKET}api.request"}, _often)
+REQUESTS = Kind("Requests a minute", {"answered": f"{BUCKET}api.request"}, _often)
 OF_BUCKETS = (
     TRAFFIC,
     REQUESTS,
@@ -202,6 +203,10 @@ async def bucket(visit: Visit) -> Response:
     name, time = visit.place["bucket"], _time(visit)
     selector = _selector(f"{visit.session.project_id}_{name}")
     lines = await _lines(visit, bucket_expression(selector, time.step_s), time)
+    if not lines:
+        await (await bucket_of(visit)).ask("HEAD")  # there may be none
+    for meter in REQUESTS.lines.values():
+        lines[meter] = [(instant, 60 * value) for instant, value in lines.get(meter, ())]
     idle = {instant: 0.0 for instant, _ in lines.get(f"{BUCKET}objects", ())}
     for meter in (*TRAFFIC.lines.values(), *REQUESTS.lines.values()):
         lines[meter] = sorted((idle | dict(lines.get(meter, ()))).items())

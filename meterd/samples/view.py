@@ -11,7 +11,7 @@ from collections.abc import Sequence
 
 from core.rows import Row
 from meterd.alarms.alarms import time_text
-from meterd.collection.meters import OF_ACCOUNTS, OF_BUCKETS
+from meterd.collection.meters import TRAFFIC, names_of
 from meterd.samples.question import Figures
 from meterd.samples.selection import SOURCE
 
@@ -23,7 +23,7 @@ SECOND_NS = 1_000_000_000
 
 def type_of(name: str) -> str:
     """Whether a meter tells how much there is, how much there was in all, or how much since the last time."""
-    if name in OF_ACCOUNTS + OF_BUCKETS:
+    if name in names_of(TRAFFIC):
         return "delta"
     return "cumulative" if name == "cpu" or name.startswith(CUMULATIVE) else "gauge"
 

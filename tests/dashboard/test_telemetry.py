@@ -38,7 +38,13 @@ def test_scales_end_in_round_numbers(value: float, top: float) -> None:
 
 def test_a_line_is_broken_where_nothing_was_measured() -> None:
     points = [(0.0, 0.0), (60.0, 5.0), (600.0, 10.0)]
-    assert path_of(points, 0, 600, 60, 10) == "M0.0 100.0L60.0 50.0M600.0 0.0"
+    assert path_of(points, 0, 600, 60, 10) == "M0.0 100.0L60.0 50.0M600.0 0.0m-8 0h16"
+
+
+def test_a_point_without_neighbours_is_a_short_line() -> None:
+    assert path_of([(0.0, 5.0), (300.0, 5.0), (360.0, 5.0)], 0, 600, 60, 10) == (
+        "M0.0 50.0m-8 0h16M300.0 50.0L360.0 50.0"
+    )
 
 
 def test_what_was_not_measured_is_not_drawn() -> None:
@@ -145,6 +151,8 @@ def test_a_page_draws_what_passes_both_doors_of_a_bucket(tmp_path: Path) -> None
         page = person.get(place).main
         assert "most 200 B/s" in page
         assert re.search("most 40. B/s", page)  # with a listing
+        assert re.search(r"Requests a minute\s*up to [125]\b", page)
+        assert person.get("/console/bucket/none/measurements").status == 404
 
 
 def test_an_alarm_by_the_console_alone(site: ConsoleSite) -> None:
@@ -193,3 +201,5 @@ def test_requests_to_the_apis_count_for_the_project_that_asks(site: ConsoleSite)
     for who, path in ((person, "flavors"), (person, "servers/none"), (admin, "flavors")):
         site.ask(who, "GET", f"{COMPUTE}/{path}")
     assert counted() == [3, *before]  # with the question before
+    (meter,) = site.ask(person, "GET", "/metering/v2/meters?unique=true").body
+    assert (meter["name"], meter["type"]) == ("api.request", "delta")
