@@ -262,10 +262,10 @@ def _rule(kind: str, given: Any) -> Row:
 
 
 def _event_rule(given: Any) -> Row:
-    """Types of other clouds are refused. Any mere word and any trait is taken, as Aodh's own tests demand: the alarm's reason tells."""
+    """Types of other clouds are refused. Any mere word, a type without its end and any trait is taken, as Aodh's own tests demand: the alarm's reason tells."""
     rule = taken(_EVENT, given, "event_rule")
     wanted = rule["event_type"]
-    if "." in wanted and not event_types.kinds_of(wanted):
+    if "." in wanted and not any(map(event_types.kinds_of, (wanted, f"{wanted}.end"))):
         known = sorted({name for one in event_types.KINDS.values() for name in one.types.values()})
         told = f"This cloud has no such events. It has: {', '.join(known)}"
         raise invalid("event_type", wanted, told)

@@ -201,6 +201,7 @@ def test_events_that_this_cloud_has_not_are_refused_by_name(site: MeterSite) -> 
     ("rule", "reason"),
     [
         ({"event_type": "dummy"}, "no events of the type dummy"),
+        ({"event_type": "volume.create"}, "no events of the type volume.create"),
         ({"event_type": "volume.*", "query": [condition("traits.vcpus", "1")]}, "no traits.vcpus"),
     ],
 )
