@@ -4,6 +4,7 @@ Every decision follows from the newest epoch and from what the devices say they 
 die at any point and go on from there, and two of them would do the same. It publishes
 - the stable epoch after a joint one, once every joiner has caught up;
 - the next joint epoch on the way to the goal, once nothing is left where the last change took it from.
+A device is left out of the ring when it says that it is empty, or has said nothing for a while: one that just starts again may have a last copy.
 """
 
 from __future__ import annotations
@@ -29,6 +30,8 @@ from ring.epoch import Epoch
 from ring.file import encode_epoch
 
 log = logging.getLogger("ringstack.rebalance")
+
+GONE_S = 30.0  # of silence; a conductor that starts again counts anew
 
 
 class Keeper(Protocol):
@@ -107,6 +110,7 @@ class Conductor:
         self._broken = broken
         self._catching: CatchUp | None = None
         self._catching_for = 0
+        self._silent_since_s: dict[int, float] = {}
 
     async def step(self) -> Progress:
         """Do what can be done now. Raises RingstackError when the ring cannot be kept or read."""
@@ -118,8 +122,10 @@ class Conductor:
             self._keeper.keep(epoch)
         await self._tell_everybody(epoch)
         if not epoch.joint and not self._keeper.active:
+            self._silent_since_s = {}
             return Progress(epoch.number, False, 0, IDLE, 0, idle=True)
         tables = await fetch_all(self._cluster.targets)
+        self._note_silence(epoch, tables)
         if not tables or self._heard_of_newer(epoch):
             return Progress(epoch.number, epoch.joint, 0, IDLE, len(self._cluster.targets))
         if epoch.joint:
@@ -130,9 +136,25 @@ class Conductor:
             following = await self._keeper.next_epoch()
             if following is None:
                 return progress._replace(idle=True)
-            if not _holds_more(epoch, following, tables):
+            if not self._may_hold_more(epoch, following, tables):
                 self._publish(following)
         return progress
+
+    def _note_silence(self, epoch: Epoch, tables: Mapping[int, Table]) -> None:
+        now_s, since = asyncio.get_running_loop().time(), self._silent_since_s
+        silent = (one.id for one in epoch.devices if one.id not in tables)
+        self._silent_since_s = {device: since.get(device, now_s) for device in silent}
+
+    def _may_hold_more(self, epoch: Epoch, following: Epoch, tables: Mapping[int, Table]) -> bool:
+        """A device that the next ring leaves out still holds something, as a stand-in perhaps; or it may soon say so."""
+        left_out = {one.id for one in epoch.devices} - {one.id for one in following.devices}
+        now_s = asyncio.get_running_loop().time()
+        if any(now_s - self._silent_since_s[one] < GONE_S for one in left_out - tables.keys()):
+            return True
+        return any(
+            tables[device].pieces or any(row.registers for row in tables[device].ranges.values())
+            for device in left_out & tables.keys()
+        )
 
     def _heard_of_newer(self, epoch: Epoch) -> bool:
         """A device obeys a newer ring, which is on its way to us: nothing may be decided by this one.
@@ -207,15 +229,6 @@ class Conductor:
                 await reach(link, wire.TELL_RING, 0, b"", data)
 
         await asyncio.gather(*(tell(link) for link in behind.values()))
-
-
-def _holds_more(epoch: Epoch, following: Epoch, tables: Mapping[int, Table]) -> bool:
-    """A device that the next ring leaves out still holds something, as a stand-in perhaps."""
-    left_out = {one.id for one in epoch.devices} - {one.id for one in following.devices}
-    return any(
-        tables[device].pieces or any(row.registers for row in tables[device].ranges.values())
-        for device in left_out & tables.keys()
-    )
 
 
 async def conduct(conductor: Conductor, every_s: float, changed: Changed) -> None:
