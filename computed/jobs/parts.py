@@ -70,6 +70,8 @@ async def claim_disk(db: Connection, service: Service, server: Row, disk: Row) -
         changes["attachment_id"] = await service.volumes.attachment_create(
             db, context, volume_id, server["id"]
         )
+    except NotFound:
+        raise
     except Refused as error:  # it was free when it was looked up
         raise Conflict("VolumeInUse", error.message) from None
     await rows.update(db, servers.DISKS, disk["id"], changes)
