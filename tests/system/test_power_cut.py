@@ -1,0 +1,120 @@
+"""The machine loses its power under ten guests that write: after the next start all are back, and nobody has given a command."""
+
+from __future__ import annotations
+
+import contextlib
+import shutil
+import subprocess
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import openstack
+import pytest
+
+from cli import guests
+from cli.guest import image as guest_image
+from core.installation import Installation
+from core.namespace import host_namespace, named
+from networkd.agent.dnsmasq import ROOT
+from tests import installing
+from tests.running_cloud import RunningCloud, kill, wait_gone
+from tests.system.test_servers import PATIENCE_S, host_is_up, until
+from tests.system.test_volume_device import credentials
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.filterwarnings("ignore::PendingDeprecationWarning", "ignore::DeprecationWarning"),
+]
+GUESTS = 10
+# a count in the volume's first sector, and in a file once that is durable
+WRITE = (
+    "n=0; while n=$((n+1)); do printf '%-512d' $n | dd of=/dev/vdb bs=512 conv=fsync 2>/dev/null"
+    " && echo $n >/run/next && mv /run/next /run/count; sleep 1; done"
+)
+
+
+@pytest.fixture
+def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
+    with installing.alone():
+        guests.install()
+        guest_image.install_tools()
+    running = RunningCloud(tmp_path / "data")
+    running.up(guests=True)
+    until(lambda: host_is_up(running))
+    yield running
+    running.end()
+
+
+def ask(key: Path, address: str, command: str) -> str:
+    """Output of a command in a guest, once there is some."""
+    options = ("StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "ConnectTimeout=10")
+    words = ["ssh", "-q", "-i", str(key), *(f"-o{one}" for one in options), f"root@{address}"]
+    deadline = time.monotonic() + PATIENCE_S
+    while not (said := subprocess.run([*words, command], capture_output=True, check=False).stdout):
+        assert time.monotonic() < deadline, f"{address} does not answer"
+        time.sleep(1)
+    return said.decode()
+
+
+def boot(api: Any, name: str) -> str:
+    """The floating address of a new server with a volume."""
+    server = api.create_server(
+        name,
+        image="guest",
+        flavor="tiny",
+        network="private",
+        key_name="key",
+        auto_ip=False,
+        volumes=[api.create_volume(1, wait=True).id],
+        wait=True,
+    )
+    (port,) = api.network.ports(device_id=server.id)
+    public = api.network.find_network("public")
+    made = api.network.create_ip(floating_network_id=public.id, port_id=port.id)
+    return str(made.floating_ip_address)
+
+
+def cut_power(cloud: RunningCloud) -> None:
+    """Daemons, libvirtd, guests and DHCP servers end at once; what the kernel had of them is gone."""
+    prefix = host_namespace(Installation(cloud.data))
+    pids = [int(row["pid"]) for row in cloud.processes()]
+    for name in named(prefix):
+        pids += map(int, subprocess.check_output(["ip", "netns", "pids", name]).split())
+    for end in (kill, wait_gone):
+        for pid in pids:
+            end(pid)
+    for name in named(prefix):
+        subprocess.run(["ip", "netns", "del", name], check=True)
+    with contextlib.suppress(FileNotFoundError):
+        shutil.rmtree(ROOT / prefix)
+    for mark in cloud.data.glob("devices/*/index/clean"):
+        mark.write_bytes(b"the kernel before")
+    for spool in list(cloud.data.rglob("spool")):
+        shutil.rmtree(spool)
+
+
+def test_ten_guests_come_back_with_what_they_had_written(cloud: RunningCloud) -> None:
+    """At their floating addresses. `pytest -s` tells how long it took."""
+    api = openstack.connect(**credentials(cloud), load_yaml_config=False, load_envvars=False)
+    api.image.update_image(api.image.find_image("guest"), os_shutdown_timeout="1")
+    (host,) = api.placement.resource_providers()
+    processors = f"/resource_providers/{host.id}/inventories/VCPU"
+    more = api.placement.get(processors).json() | {"allocation_ratio": GUESTS}
+    api.placement.put(processors, json=more, raise_exc=True)
+    key = cloud.data.parent / "key"
+    key.touch(mode=0o600)
+    key.write_text(api.compute.create_keypair(name="key").private_key)
+    addresses = []
+    for number in range(GUESTS):
+        addresses.append(boot(api, f"guest-{number}"))
+        ask(key, addresses[-1], f"({WRITE}) >/dev/null 2>&1 </dev/null & echo begun")
+    counts = [int(ask(key, one, "cat /run/count")) for one in addresses]
+    cut_power(cloud)
+    began_s = time.monotonic()
+    cloud.up(guests=True)
+    for address, count in zip(addresses, counts, strict=True):
+        assert int(ask(key, address, "head -c 512 /dev/vdb")) >= count
+    print(f"all answer after {time.monotonic() - began_s:.0f} s")
