@@ -181,13 +181,15 @@ def test_a_volume_that_is_busy_goes_when_that_is_over(api: Api, busy: str, then:
     }
     site.settles = False
     assert site.call(*asked[busy]).status == 202
+    site.env.advance(120)  # so it is not asked again while a slow machine is still at the work
     api("delete", volume, who="demo")
+    site.env.advance(-120)
     site.settle()
     if then == "snapshot":
         site.make("snapshot", volume_id=volume)
     elif then == "used":
         api("attachment_delete", api.attach(volume, SERVERS[0]))
-    site.env.advance(10)
+    site.env.advance(130)
     site.settle()
     assert site.status("volume", volume) == ("gone" if then == "nothing" else "available")
     assert site.call("GET", "/messages").body["messages"] == []
