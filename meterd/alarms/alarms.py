@@ -15,8 +15,8 @@ from core.database import Connection
 from core.rows import Row
 from core.service_identity import SERVICE
 from meterd.alarms.action import shown as shown_action
-from meterd.alarms.definition import ACTIONS, EVENT
-from meterd.alarms.event_types import why_never
+from meterd.alarms.definition import ACTIONS, EVENT, MEMBER_HEALTH, UNMEASURED
+from meterd.alarms.event_types import NEVER, why_never
 from meterd.service import Service
 from meterd.tables import alarm as tables
 
@@ -85,13 +85,15 @@ def due_us(row: Row, now_us: int) -> int | None:
 
     One that waits in vain is told so like any other, by the next look; until then it is "Not evaluated yet", as clients expect.
     """
-    if not row["enabled"] or row["type"] != EVENT:
+    if not row["enabled"] or row["type"] not in UNMEASURED:
         return now_us if row["enabled"] else None
     return now_us + EVERY_US if in_vain(row) else None
 
 
 def in_vain(row: Row) -> str:
-    """Why an alarm on events waits in vain, if it does. Pure."""
+    """Why an alarm on events, or on a pool, waits in vain, if it does. Pure."""
+    if row["type"] == MEMBER_HEALTH:
+        return f"{NEVER}this cloud has no load balancers, and so no pool {row['rule']['pool_id']}"
     return why_never(row["rule"]) if row["type"] == EVENT else ""
 
 

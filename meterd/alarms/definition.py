@@ -20,7 +20,7 @@ from meterd.alarms.attribute import (
     taken,
     text,
 )
-from meterd.alarms.fault import invalid, not_built
+from meterd.alarms.fault import invalid
 
 OK, ALARM, UNKNOWN = "ok", "alarm", "insufficient data"
 STATES = (OK, ALARM, UNKNOWN)
@@ -42,6 +42,7 @@ BY_RESOURCES = "gnocchi_aggregation_by_resources_threshold"
 PROMETHEUS, EVENT, COMPOSITE = "prometheus", "event", "composite"
 MEMBER_HEALTH = "loadbalancer_member_health"
 TYPES = (RESOURCES, BY_METRICS, BY_RESOURCES, PROMETHEUS, EVENT, COMPOSITE, MEMBER_HEALTH)
+UNMEASURED = (EVENT, MEMBER_HEALTH)  # they ask nothing of metrics
 
 _PLAIN = ("mean", "sum", "last", "max", "min", "std", "median", "first", "count")
 _AGGREGATIONS = (*_PLAIN, *(f"{percent}pct" for percent in range(1, 100)))
@@ -88,6 +89,8 @@ THRESHOLDS = {
     },
     PROMETHEUS: {**_COMPARED, "query": Attribute(text(QUERY_CHARS_MAX, 1))},
 }
+
+_POOL = dict.fromkeys(("pool_id", "stack_id", "autoscaling_group_id"), _NAME)
 
 CONDITION = {
     "field": Attribute(text(255, 1)),
@@ -228,7 +231,7 @@ ALARM_ATTRIBUTES = {
 
 
 def alarm(given: Any) -> Row:
-    """Columns of an alarm, with `project_id` and `user_id` empty when they are not said. Raises Fault 400, 501."""
+    """Columns of an alarm, with `project_id` and `user_id` empty when they are not said. Raises Fault 400."""
     found = taken(ALARM_ATTRIBUTES, given)
     kind = found["type"]
     rules = {one: found.pop(f"{one}_rule") for one in TYPES}
@@ -253,7 +256,7 @@ def alarm(given: Any) -> Row:
 
 def _rule(kind: str, given: Any) -> Row:
     if kind == MEMBER_HEALTH:
-        raise not_built(f"{kind} alarms are not built: this cloud has no load balancers.")
+        return taken(_POOL, given, f"{kind}_rule")
     if kind == COMPOSITE:
         return composite("composite_rule", given)
     if kind == EVENT:

@@ -21,7 +21,7 @@ from core.errors import Unavailable
 from core.rows import Row
 from meterd.alarms import alarms, window
 from meterd.alarms.alarms import EVERY_US, ITSELF, TABLE, TRANSITION
-from meterd.alarms.definition import EVENT, UNKNOWN
+from meterd.alarms.definition import UNKNOWN, UNMEASURED
 from meterd.alarms.evaluation import Decision, Statistics, decide
 from meterd.alarms.notice import announce
 from meterd.alarms.statistics import FAILED, TIMEOUT_S, TOO_LONG, question, rules_of, statistics
@@ -145,7 +145,7 @@ class Evaluator:
     async def _evaluate(self, alarm: Row, questions: Questions) -> None:
         """One alarm. What fails here is tried again with the next look, and stops no other."""
         try:
-            if alarm["type"] == EVENT:
+            if alarm["type"] in UNMEASURED:
                 await self._tell_in_vain(alarm)
             elif window.any_open(alarm["time_constraints"], alarm["evaluated_us"]):
                 until_s = _time_s() + TIMEOUT_S
@@ -160,7 +160,7 @@ class Evaluator:
             log.exception("alarm %s", alarm["id"])
 
     async def _tell_in_vain(self, alarm: Row) -> None:
-        """An alarm on events is looked at once, and only if none of them can ever come."""
+        """An alarm that asks nothing of metrics is looked at once, and only if it can never be raised."""
         columns = {"state_reason": alarms.in_vain(alarm) or alarm["state_reason"], "due_us": None}
         same = TABLE.c.id == alarm["id"], TABLE.c.due_us == alarm["due_us"]
         async with self._database.write() as db:

@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from core.rows import Row
 
+NEVER = "This alarm can never be raised: "
 TRAIT = "traits."
 TEXT, INTEGER = 1, 2  # types of traits
 FIELDS = frozenset({"message_id", "event_type", "generated"})  # beside traits
@@ -98,9 +99,9 @@ def kinds_of(pattern: str) -> list[Kind]:
 
 def why_never(rule: Row) -> str:
     """Why no event can ever be one that a rule waits for; nothing when one can."""
-    kinds, never = kinds_of(rule["event_type"]), "This alarm can never be raised: "
+    kinds = kinds_of(rule["event_type"])
     if not kinds:
-        return f"{never}this cloud has no events of the type {rule['event_type']}"
+        return f"{NEVER}this cloud has no events of the type {rule['event_type']}"
     asked = {condition["field"] for condition in rule["query"]} - FIELDS
     lacking = min((asked - {TRAIT + name for name in kind.traits} for kind in kinds), key=len)
-    return f"{never}its events have no {', '.join(sorted(lacking))}" if lacking else ""
+    return f"{NEVER}its events have no {', '.join(sorted(lacking))}" if lacking else ""

@@ -17,9 +17,9 @@ from meterd.alarms.definition import (
     BY_METRICS,
     BY_RESOURCES,
     COMPOSITE,
-    EVENT,
     PROMETHEUS,
     RESOURCES,
+    UNMEASURED,
     basic_rules,
 )
 from meterd.alarms.evaluation import Statistics
@@ -44,7 +44,7 @@ def rules_of(alarm: Row) -> list[Row]:
     """The threshold rules of an alarm, each with its type. Pure."""
     if alarm["type"] == COMPOSITE:
         return list(basic_rules(alarm["rule"]))
-    return [] if alarm["type"] == EVENT else [{**alarm["rule"], "type": alarm["type"]}]
+    return [] if alarm["type"] in UNMEASURED else [{**alarm["rule"], "type": alarm["type"]}]
 
 
 async def statistics(service: Service, alarm: Row, rule: Row, now_us: int) -> Statistics:

@@ -24,10 +24,7 @@ PACKAGES = (
     "aodhclient==3.12.0",
 )
 SUITE = "telemetry_tempest_plugin.aodh"
-# this cloud has no load balancers, and says so
-OTHERWISE = {
-    f"{SUITE}.api.test_alarming_api.TelemetryAlarmingAPITest.test_create_n_delete_alarm_rule_loadbalancer"
-}
+SKIPPED_BY_ITSELF = 3  # for bugs of Aodh, on every cloud
 
 
 @pytest.fixture
@@ -46,7 +43,7 @@ def tools() -> Path:
 
 
 def test_aodhs_live_suite(served: ServedSite, tools: Path, tmp_path: Path) -> None:
-    """All but what needs load balancers."""
+    """All that the suite runs."""
     workspace = tmp_path / "workspace"
     available = {"aodh": True, "gnocchi": True, "ceilometer": False, "sg_core": False}
     text = tempest_run.configuration(served, workspace, service_available=available)
@@ -54,9 +51,7 @@ def test_aodhs_live_suite(served: ServedSite, tools: Path, tmp_path: Path) -> No
     results, output = served.wait(partial(run, tools=tools))
     counts = Counter(results.values())
     sys.stdout.write(f"aodh: {dict(counts)}\n")
-    failed = {name for name, result in results.items() if result == "FAILED"}
-    assert failed == OTHERWISE, output[-20_000:]
-    assert counts["ok"] >= 40
+    assert counts == {"ok": 43, "SKIPPED": SKIPPED_BY_ITSELF}, output[-20_000:]
 
 
 def test_aodhs_own_client(served: ServedSite, tools: Path, tmp_path: Path) -> None:

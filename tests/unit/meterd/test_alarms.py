@@ -162,14 +162,6 @@ def test_a_wrong_definition_is_refused(site: MeterSite, given: dict[str, Any], t
         (on_event(ok_actions=["zaqar://?queue_name=a"]), "message queues"),
         (on_event(ok_actions=["trust+heat://"]), "load balancers"),
         (on_event(ok_actions=["https://a.test/?aodh-alarm-ssl-verify=0"]), "always verified"),
-        (
-            {
-                "name": "a",
-                "type": "loadbalancer_member_health",
-                "loadbalancer_member_health_rule": {},
-            },
-            "load balancers",
-        ),
     ],
 )
 def test_what_is_not_built_is_refused_by_name(

@@ -227,6 +227,18 @@ def test_an_alarm_that_waits_in_vain_says_so(
     assert site.run(Evaluator(site.meterd).look()) == 0
 
 
+def test_an_alarm_on_a_pool_says_that_there_is_none(site: MeterSite) -> None:
+    """As Aodh does where no Octavia is."""
+    kind, rule = "loadbalancer_member_health", {"stack_id": "s", "autoscaling_group_id": "g"}
+    given = {"name": "a", "type": kind, f"{kind}_rule": rule}
+    assert site.alarming("POST", "/v2/alarms", given).status == 400
+    made = site.make_alarm(given | {f"{kind}_rule": rule | {"pool_id": "p"}})
+    site.look_at_alarms()
+    seen = site.seen_alarm(made)
+    assert seen["state"] == "insufficient data"
+    assert seen["state_reason"].endswith("no load balancers, and so no pool p")
+
+
 SERVER = "compute.instance."
 
 
