@@ -59,6 +59,14 @@ def ask(key: Path, address: str, command: str) -> str:
     return said.decode()
 
 
+def private_key(api: Any, directory: Path) -> Path:
+    """The file of a new key pair, with which `boot` makes servers."""
+    key = directory / "key"
+    key.touch(mode=0o600)
+    key.write_text(api.compute.create_keypair(name="key").private_key)
+    return key
+
+
 def boot(api: Any, name: str) -> str:
     """The floating address of a new server with a volume."""
     server = api.create_server(
@@ -104,9 +112,7 @@ def test_ten_guests_come_back_with_what_they_had_written(cloud: RunningCloud) ->
     processors = f"/resource_providers/{host.id}/inventories/VCPU"
     more = api.placement.get(processors).json() | {"allocation_ratio": GUESTS}
     api.placement.put(processors, json=more, raise_exc=True)
-    key = cloud.data.parent / "key"
-    key.touch(mode=0o600)
-    key.write_text(api.compute.create_keypair(name="key").private_key)
+    key = private_key(api, cloud.data.parent)
     addresses = []
     for number in range(GUESTS):
         addresses.append(boot(api, f"guest-{number}"))

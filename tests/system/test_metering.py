@@ -1,0 +1,88 @@
+"""What the cloud tells of a real guest is what its host has counted."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import openstack
+import pytest
+
+from core.installation import Installation
+from core.namespace import host_namespace
+from tests.running_cloud import RunningCloud
+from tests.system.test_power_cut import ask, boot, private_key
+from tests.system.test_servers import host_is_up, taps, until
+from tests.system.test_volume_device import credentials
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.long,
+    pytest.mark.filterwarnings("ignore::PendingDeprecationWarning", "ignore::DeprecationWarning"),
+]
+BURN = "timeout 60 sh -c 'while :; do :; done'; echo burnt"
+SEND = "head -c 100000000 /dev/zero"
+
+
+@pytest.fixture
+def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
+    """One that runs guests, and measures them often."""
+    running = RunningCloud(tmp_path / "data")
+    policy = running.data / "policy"
+    policy.mkdir(parents=True)
+    (policy / "metering.yaml").write_text("servers: {interval: 10 s}\n")
+    running.up(guests=True)
+    until(lambda: host_is_up(running))
+    yield running
+    running.end()
+
+
+def told(api: Any, meter: str) -> float:
+    """The value of the only guest, from a measurement that began after this call."""
+
+    def newest(query: str) -> float:
+        path = api.auth["auth_url"].partition("/identity")[0] + "/prometheus/api/v1/query"
+        found = api.session.get(path, params={"query": query}).json()["data"]["result"]
+        return float(found[0]["value"][1]) if found else 0.0
+
+    called_s = newest("vector(time())")
+    until(lambda: newest(f"timestamp(ceilometer_{meter})") > called_s)
+    return newest(f"ceilometer_{meter}")
+
+
+def counted_cpu_ns(server_id: str) -> int:
+    """By the kernel, for the threads of QEMU that are the guest's processors."""
+    (pid,) = subprocess.check_output(["pgrep", "-f", f"qemu-system.*-uuid {server_id}"]).split()
+    threads = Path("/proc", pid.decode()).glob("task/*")
+    processors = [one for one in threads if "CPU" in (one / "comm").read_text()]
+    return sum(int((one / "schedstat").read_text().split()[0]) for one in processors)
+
+
+def counted_bytes(cloud: RunningCloud) -> int:
+    """By the kernel, from the guest's tap."""
+    (tap,) = taps(cloud)
+    words = ["ip", "-n", host_namespace(Installation(cloud.data)), "-s", "-j", "link", "show", tap]
+    return int(json.loads(subprocess.check_output(words))[0]["stats64"]["rx"]["bytes"])
+
+
+def test_a_busy_guest_is_measured_as_the_kernel_counts(cloud: RunningCloud) -> None:
+    """Its processor within 2 %, its bytes within 1 %. `pytest -s` tells the figures."""
+    api = openstack.connect(**credentials(cloud), load_yaml_config=False, load_envvars=False)
+    api.image.update_image(api.image.find_image("guest"), os_shutdown_timeout="1")
+    key = private_key(api, cloud.data.parent)
+    address = boot(api, "busy")
+    server_id = api.compute.find_server("busy").id
+    ask(key, address, "echo up")
+    for meter, command, counted, share in (
+        ("cpu", BURN, lambda: counted_cpu_ns(server_id), 0.02),
+        ("network_outgoing_bytes", SEND, lambda: counted_bytes(cloud), 0.01),
+    ):
+        ours, kernels = -told(api, meter), -counted()
+        ask(key, address, command)
+        ours, kernels = ours + told(api, meter), kernels + counted()
+        print(f"{meter}: {ours:.0f} told, {kernels} counted")
+        assert kernels > 10**8
+        assert ours == pytest.approx(kernels, rel=share)
