@@ -11,7 +11,8 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.database import Database
+from core import sqlite
+from core.database import Connect, Database
 
 ALL = ["sqlite", "postgresql"]
 USUAL = ALL if os.environ.get("RINGSTACK_ALL_DATABASES") else ALL[:1]
@@ -25,9 +26,9 @@ class MovableDatabase(Database):
         return wall_us
 
 
-def opened(directory: Path, url: str = "") -> Database:
+def opened(directory: Path, url: str = "", connect: Connect = sqlite.connect) -> Database:
     """The database at `url`, or else SQLite in a directory. Nothing is synced: it lives as long as the test."""
-    database = MovableDatabase(url or f"sqlite+aiosqlite:///{directory}/cloud.db")
+    database = MovableDatabase(url or f"sqlite+aiosqlite:///{directory}/cloud.db", connect)
     if database.sqlite:
         sa.event.listen(database.engine.sync_engine, "connect", _never_sync)
     return database

@@ -2,16 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shutil
 import subprocess
 import sys
-import threading
-from collections.abc import Coroutine
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 import pytest
 from click.testing import CliRunner
@@ -20,12 +16,11 @@ from cli.install import install
 from cli.main import main
 from cli.volume import Attached, alive, client_of, connect, devices_of, known, remember, shows
 from core import keyring
-from core.errors import Refused
-from core.http_message import Request, Response
 from core.installation import Installation
 from core.link import FrameServer
 from core.real import RealEnv
 from core.service_calls import ServiceCalls
+from tests.block_site import BlockSite
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="devices are the administrator's")
@@ -67,40 +62,6 @@ def test_a_device_that_is_another_volumes_by_now_is_not_taken_for_ours(tmp_path:
         assert not shows(other.pid, tmp_path / "run/attached/att")
 
 
-class Api:
-    """Block storage in which the only volume `data` is `new`, and can be attached by nobody."""
-
-    def __init__(self, installation: Installation) -> None:
-        self.asked: list[bytes] = []
-        self._loop = asyncio.new_event_loop()
-        self._server = FrameServer(
-            RealEnv(), installation.secrets().cluster_key, ServiceCalls(self._handle).handle
-        )
-        self._thread = threading.Thread(target=self._loop.run_forever)
-        self._thread.start()
-        self._run(self._server.listen(installation.api_socket))
-
-    def _run(self, work: Coroutine[Any, Any, Any]) -> None:
-        asyncio.run_coroutine_threadsafe(work, self._loop).result(10)
-
-    async def _handle(self, request: Request) -> Response:
-        if request.method == "POST":
-            self.asked.append(await request.body.read_all(1 << 16))
-            return Response(400, [], b'{"badRequest": {"message": "not now"}}')
-        if request.path.endswith("/detail"):
-            return Response(200, [], b'{"volumes": [{"id": "new", "name": "data"}]}')
-        return Response(404, [], b"{}")
-
-    async def _close(self) -> None:
-        self._server.close()
-
-    def stop(self) -> None:
-        self._run(self._close())
-        self._loop.call_soon_threadsafe(self._loop.stop)
-        self._thread.join()
-        self._loop.close()
-
-
 def test_a_volume_that_was_given_anothers_name_is_not_taken_for_it(tmp_path: Path) -> None:
     """Who makes a file system on the new volume would lose what is on the old one."""
     installation = Installation(tmp_path / "data")
@@ -113,14 +74,26 @@ def test_a_volume_that_was_given_anothers_name_is_not_taken_for_it(tmp_path: Pat
         api_port=0,
     )
     keyring.create(installation.keys, RealEnv())
-    socket = str(installation.volume_sockets / "0a1b.sock")
-    remember(installation, Attached("old", "data", "att", socket, "att"))
-    api = Api(installation)
-    attach = partial(connect, installation, read_only=False, snapshot=None, at=None)
+    site = BlockSite(tmp_path)
+    site.keyring = keyring.Keyring(installation.keys)
+    site.keyring.load()
+    calls = ServiceCalls(site.app.handle)
+    server = FrameServer(RealEnv(), installation.secrets().cluster_key, calls.handle)
+    site.run(server.listen(installation.api_socket))
+
+    def attach(name: str) -> Attached:
+        work = partial(connect, installation, name, read_only=False, snapshot=None, at=None)
+        made: Attached = site.run(site.loop.run_in_executor(None, work))
+        return made
+
     try:
-        assert attach("old").volume_id == "old"
-        with pytest.raises(Refused, match="not now"):
-            attach("data")
+        old = site.make("volume", name="data", size=1)["id"]
+        first = attach("data")
+        site.call("PUT", f"/volumes/{old}", {"volume": {"name": "before"}})
+        new = site.make("volume", name="data", size=1)["id"]
+        assert attach(old).attachment_id == first.attachment_id
+        assert (first.volume_id, attach("data").volume_id) == (old, new)
+        assert site.status("volume", new) == "in-use"
     finally:
-        api.stop()
-    assert b'"volume_uuid":"new"' in api.asked[0]
+        server.close()
+        site.close()

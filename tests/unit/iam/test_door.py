@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
-import asyncio
+from botocore.auth import SigV4Auth
+from botocore.awsrequest import AWSRequest
+from botocore.credentials import Credentials
 
 from core.api.client import Reply
 from core.errors import Unavailable
 from core.http import Request
-from core.service_calls import CALLER
+from core.service_calls import CALLER, request_of
 from core.service_identity import daemon_of
+from core.service_wire import CallHead
 from proxy.relay import ORIGIN, Origin, Relay, service_of
 from tests.iam_site import HOST, IamSite
 
@@ -27,35 +30,40 @@ def posted(path: str = "/", body: bytes = BODY, **headers: bytes) -> Request:
     return request
 
 
-class Api:
-    """Keeps what it is asked, and answers or fails."""
+class Line:
+    """The link from the object store to STS, whole or cut; it keeps the headers that it carries."""
 
-    def __init__(self, *, up: bool = True) -> None:
-        self.up = up
+    def __init__(self, site: IamSite, *, up: bool = True) -> None:
+        self.site, self.up = site, up
         self.headers: dict[str, str] = {}
 
     async def call(self, method: str, path: str, body: bytes, *, headers: dict[str, str]) -> Reply:
         if not self.up:
             raise Unavailable("NoAnswer", "the API cannot be reached")
         self.headers = headers
-        return Reply(200, {"content-type": "text/xml"}, f"{method} {path} ".encode() + body)
+        request = request_of(CallHead(method, path, tuple(headers.items()), ""), body)
+        response = await self.site.apis[path.strip("/")].handle(request)
+        assert isinstance(response.body, bytes)
+        return Reply(response.status, dict(response.headers), response.body)
 
 
-def test_the_object_store_passes_on_what_is_signed_for_iam() -> None:
+def test_the_object_store_passes_on_what_is_signed_for_iam(site: IamSite) -> None:
     """With the host and address that the client came by; nothing else leaves it."""
-    api = Api()
-    request = posted(authorization=SCOPE % b"sts", x_ringstack_origin=b"https 10.0.0.1 evil /")
+    line, signed = Line(site), AWSRequest("POST", "http://store.test/", {}, BODY)
+    SigV4Auth(Credentials(*site.root), "sts", "us-east-1").add_auth(signed)
+    headers = {name.lower(): str(value).encode() for name, value in signed.headers.items()}
+    request = posted("/", BODY, **headers, x_ringstack_origin=b"https 10.0.0.1 evil /")
     assert service_of(request) == "sts"
-    response = asyncio.run(Relay(api).handle(request))
-    assert response.body == b"POST /sts/ " + BODY
-    assert Origin.decoded(api.headers[ORIGIN]) == ("http", "192.0.2.7", "store.test", "/")
+    response = site.run(Relay(line).handle(request))
+    assert (response.status, b"<GetCallerIdentityResult>" in response.body) == (200, True)
+    assert Origin.decoded(line.headers[ORIGIN]) == ("http", "192.0.2.7", "store.test", "/")
     assert service_of(posted(authorization=SCOPE % b"s3")) == ""
     assert service_of(posted("/bucket", authorization=SCOPE % b"iam")) == ""
 
 
-def test_without_the_api_process_the_answer_is_an_error_of_amazon() -> None:
+def test_without_the_api_process_the_answer_is_an_error_of_amazon(site: IamSite) -> None:
     """One that programs try again on."""
-    response = asyncio.run(Relay(Api(up=False)).handle(posted(authorization=SCOPE % b"iam")))
+    response = site.run(Relay(Line(site, up=False)).handle(posted(authorization=SCOPE % b"iam")))
     assert response.status == 503
     assert b"<Code>ServiceUnavailable</Code>" in response.body
 
