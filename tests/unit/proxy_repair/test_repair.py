@@ -6,7 +6,7 @@ import asyncio
 import hashlib
 import random
 import shutil
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from pathlib import Path
 
 import pytest
@@ -15,6 +15,7 @@ from objectd import rows, wire
 from proxy.repair.agent import Done, heal, one_pass
 from proxy.repair.pace import Pace
 from proxy.store.cluster import Target
+from proxy.store.containers import OBJECTS
 from proxy.store.layout import layout_of
 from proxy.store.record import BodyDigest, Draft, ObjectName
 from tests.local_cluster import LocalCluster
@@ -39,8 +40,8 @@ def draft(digest: BodyDigest) -> Draft:
     return Draft("application/octet-stream", {})
 
 
-async def store_all(cluster: LocalCluster) -> None:
-    for container in CONTAINERS:
+async def store_all(cluster: LocalCluster, containers: Iterable[str] = CONTAINERS) -> None:
+    for container in containers:
         for size in SIZES:
             where = ObjectName(ACCOUNT, container, f"o{size}")
             await cluster.store.put_object(where, pieces(body_of(container, size)), draft)
@@ -133,17 +134,26 @@ def test_a_wiped_device_is_filled_again(tmp_path: Path) -> None:
     run(tmp_path, scenario)
 
 
-def test_a_sweep_that_began_on_one_device_keeps_nothing_from_it(tmp_path: Path) -> None:
-    """It was cut off before the others heard of it, and cannot go on while one of them is away."""
+@pytest.mark.parametrize("container", CONTAINERS)
+def test_a_sweep_that_began_on_one_device_keeps_nothing_from_it(
+    tmp_path: Path, container: str
+) -> None:
+    """It was cut off before the others heard of it, and cannot go on while one of them is away.
+
+    The device lags in one range, of which it is a replica whatever id that has drawn. So each peer's first copy is refused: beside
+    other ranges a peer may hear of the sweep before it is asked, and one pass is enough.
+    """
 
     async def scenario(cluster: LocalCluster) -> None:
-        await cluster.stop(1)
-        await store_all(cluster)
-        await cluster.start(1)
+        range_id = (await cluster.store._containers.read(ACCOUNT, container)).range_id(OBJECTS)
+        away = cluster.epoch.primaries(cluster.epoch.partition(range_id), 3)[0].id
+        await cluster.stop(away)
+        await store_all(cluster, [container])
+        await cluster.start(away)
         assert await cluster.cluster.wait_up(5)
-        target = next(one for one in cluster.cluster.targets if one.device == 1)
+        target = next(one for one in cluster.cluster.targets if one.device == away)
         begin = wire.encode(wire.SweepCall(1))
-        assert (await target.link.ask(wire.BEGIN_SWEEP, 1, begin)).status == wire.OK
+        assert (await target.link.ask(wire.BEGIN_SWEEP, away, begin)).status == wire.OK
         assert (await repair(cluster)).registers
         assert (await repair(cluster)).registers
         assert await repair(cluster) == Done(0, 0, 0, complete=True)
