@@ -10,12 +10,12 @@ from collections.abc import AsyncIterator
 from typing import Any
 
 from core import rows
-from core.api.fault import conflict
+from core.api.fault import Fault, conflict
 from core.database import Connection
 from core.errors import Refused, RingstackError
 from core.jobs.worker import Finish
 from core.rows import Row
-from imaged import images, states, tasks, work
+from imaged import images, limits, quota, states, tasks, work
 from imaged.attributes import split
 from imaged.download import Download, Fetcher
 from imaged.intake import EMPTY, Intake, boot_form, columns, gone, stored_of
@@ -50,13 +50,13 @@ class Importer:
         if task is None:
             raise Refused("NoTask", "its task is gone")
         try:
-            return await self._import(task)
+            return await self._import(job, task)
         except Refused:
             raise
         except RingstackError as error:
             raise Refused(error.code, error.message) from None
 
-    async def _import(self, task: Row) -> Finish:
+    async def _import(self, job: Row, task: Row) -> Finish:
         if task["type"] == tasks.LEGACY:
             image = await self._new_image(task)
             url, method = str(task["input"]["import_from"]), WEB
@@ -66,40 +66,48 @@ class Importer:
             image = await self._begin(task["image_id"], fresh=method == WEB)
         if method != WEB:
             stored = stored_of(image)
-            return self._activated(task, image, await self._intake.finish(image, stored))
+            return self._activated(job, image, await self._intake.finish(image, stored))
         async with work.leaving_nothing(self._library, image["volume_id"]):
             async with self._fetcher.open(url) as download:
                 chunks = telling(self._library, task["id"], download)
-                stored = await self._intake.take(image["volume_id"], chunks, download.length)
+                stored = await self._intake.take(image, chunks, download.length)
             virtual_size = await self._intake.finish(image, stored)
-        return self._activated(task, image, virtual_size, **columns(stored))
+        return self._activated(job, image, virtual_size, **columns(stored))
 
-    def _activated(self, task: Row, image: Row, virtual_size: int | None, **known: Any) -> Finish:
-        library, image_id = self._library, image["id"]
+    def _activated(self, job: Row, image: Row, virtual_size: int | None, **known: Any) -> Finish:
+        library, image_id, task_id = self._library, image["id"], job["parameters"]["task_id"]
 
         async def finish(db: Connection) -> None:
             row, now_us = await images.get(db, image_id), library.now_us()
             if row is None:
                 await work.discard(db, library, image["volume_id"])
-                await tasks.finish(db, task["id"], now_us, message=gone(image_id).message)
+                await tasks.finish(db, task_id, now_us, message=gone(image_id).message)
                 return
+            if "size" in known:  # here it begins to count, and others may have taken the room
+                try:
+                    await limits.check_bytes(db, row, known["size"])
+                except Fault as fault:
+                    await on_failure(library, db, job, fault.message)
+                    return
             given = {"virtual_size": virtual_size, "boot_form": boot_form(row), **known}
             given |= {"task_id": None, "failed_import": ""}
             await images.change(db, row, now_us, status=states.ACTIVE, **given)
             if given["boot_form"] == states.WANTED:
                 await work.add(db, library, work.job(library, work.CONVERT, image_id, row["owner"]))
-            await tasks.finish(db, task["id"], now_us, result={"image_id": image_id})
+            await tasks.finish(db, task_id, now_us, result={"image_id": image_id})
 
         return finish
 
     async def _begin(self, image_id: str, *, fresh: bool) -> Row:
-        """The image is being imported; bytes from the web get a volume of their own."""
+        """The image is being imported; bytes from the web get a volume of their own, staged ones count from now on."""
         async with self._library.database.write() as db:
             row = await images.get(db, image_id)
             if row is None:
                 raise images.absent(image_id)
             if fresh and row["status"] != states.QUEUED:
                 raise conflict(f"Image {image_id} has been given bytes meanwhile.")
+            if not fresh:
+                await limits.check_room(db, row["owner"], {quota.SIZE: quota.mib(row["size"] or 0)})
             volume = {"volume_id": self._library.new_volume_id()} if fresh else {}
             now_us = self._library.now_us()
             return await images.move(db, row, states.IMPORTING, now_us, **volume)

@@ -19,7 +19,7 @@ from core.errors import Refused
 from core.jobs.attempt import AttemptLost
 from core.jobs.worker import Finish, Worker
 from core.rows import Row
-from imaged import images, states, work
+from imaged import images, limits, states, work
 from imaged.content import HASH_ALGORITHM, Contents, Stored
 from imaged.formats.detect import CONVERTED, bootable, refusal
 from imaged.formats.finding import Finding
@@ -75,7 +75,7 @@ class Intake:
     ) -> None:
         """Take the bytes of a claimed image and make it active. Raises Fault 400, 409, 410, 413, 415."""
         async with self._undone(claim):
-            stored = await self.take(claim.row["volume_id"], chunks, size_hint)
+            stored = await self.take(claim.row, chunks, size_hint)
             virtual_size = await self.finish(claim.row, stored)
             known = {**columns(stored), "virtual_size": virtual_size}
             await self._end(claim, states.ACTIVE, **known)
@@ -85,7 +85,7 @@ class Intake:
     ) -> None:
         """Take the bytes of a claimed image and keep them until they are imported. Raises as `upload`."""
         async with self._undone(claim):
-            stored = await self.take(claim.row["volume_id"], chunks, size_hint)
+            stored = await self.take(claim.row, chunks, size_hint)
             await self._end(claim, states.UPLOADING, **columns(stored))
 
     @contextlib.asynccontextmanager
@@ -115,17 +115,17 @@ class Intake:
             row = await images.get(db, claim.row["id"])
             if row is None:
                 raise gone(claim.row["id"])
+            # here its size begins to count, and others may have taken the room
+            await limits.check_bytes(db, row, changes["size"])
             await images.change(db, row, self._library.now_us(), status=status, **changes)
             await work.JOBS.end(db, claim.work["id"])
 
-    async def take(
-        self, volume_id: str, chunks: AsyncIterator[bytes], size_hint: int | None
-    ) -> Stored:
-        """Write bytes to a new volume. Raises Fault 400, 413."""
+    async def take(self, row: Row, chunks: AsyncIterator[bytes], size_hint: int | None) -> Stored:
+        """Write bytes to the new volume that an image names. Raises Fault 400, 413."""
         try:
             stored = await self._contents.store(
-                volume_id,
-                chunks,
+                row["volume_id"],
+                self._with_room(row, chunks, size_hint or 0),
                 size_hint=size_hint or 0,
                 size_max=self._library.settings.image_bytes_max,
             )
@@ -136,6 +136,18 @@ class Intake:
         if size_hint is not None and stored.size != size_hint:
             raise Fault(400, f"{size_hint} bytes were announced and {stored.size} came")
         return stored
+
+    async def _with_room(
+        self, row: Row, chunks: AsyncIterator[bytes], announced: int
+    ) -> AsyncIterator[bytes]:
+        """The same bytes, for as long as the image's project has room for them. Raises Fault 413."""
+        count, room = 0, 0.0
+        async for piece in chunks:
+            count += len(piece)
+            if count > room:
+                async with self._library.database.read() as db:
+                    room = await limits.check_bytes(db, row, max(count, announced))
+            yield piece
 
     async def finish(self, row: Row, stored: Stored) -> int | None:
         """Screen what is there and freeze it; returns the size of the disk inside. Raises Fault 415."""

@@ -5,11 +5,13 @@ Without a registered limit of the image service only the number of images is lim
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping
 
 from authd import limits
 from core.api.context import RequestContext
 from core.database import Connection
+from core.rows import Row
 from core.service_identity import PROJECT_ID, is_service
 from imaged import images, quota
 
@@ -40,3 +42,14 @@ async def check_room(db: Connection, owner: str | None, wanted: Mapping[str, int
         used = quota.usage(await images.owned(db, owner))
         for resource, more in wanted.items():
             quota.check(limited, used, resource, more)
+
+
+async def check_bytes(db: Connection, row: Row, size: int) -> float:
+    """Let an image whose bytes do not count yet have so many; how many it could have now. Raises Fault 413."""
+    owner, resource = row["owner"], quota.bytes_of(row["status"])
+    limited = await of_project(db, owner) if owner and owner != PROJECT_ID else {}
+    if limited.get(resource, -1) < 0:
+        return math.inf
+    used = quota.usage(await images.owned(db, owner))
+    quota.check(limited, used, resource, quota.mib(size))
+    return (limited[resource] - used[resource]) * quota.MIB

@@ -110,7 +110,7 @@ async def adopt(library: Library, job: Row) -> Finish:
         if now is None:
             return
         try:  # here its size begins to count, and others may have taken the room
-            await limits.check_room(db, now["owner"], {quota.SIZE: -(-size // quota.MIB)})
+            await limits.check_room(db, now["owner"], {quota.SIZE: quota.mib(size)})
         except Fault as fault:
             await on_adopt_failure(library, db, job, fault.message)
             return

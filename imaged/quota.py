@@ -19,14 +19,24 @@ STORED = frozenset({"active", "deactivated", "saving", "importing"})
 UNDER_WAY = frozenset({"saving", "uploading", "importing"})
 
 
+def mib(size: int) -> int:
+    """What so many bytes count for."""
+    return -(-size // MIB)
+
+
+def bytes_of(status: str) -> str:
+    """The resource that the bytes of an image in a state count against."""
+    return STAGED if status == "uploading" else SIZE
+
+
 def usage(images: Iterable[Mapping[str, Any]]) -> dict[str, int]:
     """What a project's images amount to."""
     rows = list(images)
     size = sum(row["size"] or 0 for row in rows if row["status"] in STORED)
     staged = sum(row["size"] or 0 for row in rows if row["status"] == "uploading")
     return {
-        SIZE: -(-size // MIB),
-        STAGED: -(-staged // MIB),
+        SIZE: mib(size),
+        STAGED: mib(staged),
         COUNT: len(rows),
         UPLOADING: sum(row["status"] in UNDER_WAY for row in rows),
     }

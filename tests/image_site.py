@@ -236,12 +236,14 @@ class ImageSite:
         """PUT its bytes."""
         return self.call("PUT", f"/v2/images/{image_id}/file", raw=data, headers=OCTETS, who=who)
 
-    def dawdle(self, image_id: str, data: bytes, where: str = "file") -> asyncio.Task[Any]:
+    def dawdle(
+        self, image_id: str, data: bytes, where: str = "file", *, announced: bool = True
+    ) -> asyncio.Task[Any]:
         """A request that brings some of an image's bytes and then nothing, for as long as its process lives."""
         sent = {b"host": b"cloud.test:5000", b"x-auth-token": b"member"}
         sent |= {name.encode(): value.encode() for name, value in OCTETS.items()}
         request = Request("PUT", f"/image/v2/images/{image_id}/{where}", "", sent)
-        request.body.length = len(data) + 1
+        request.body.length = len(data) + 1 if announced else None
         request.body.feed(data)
         self.late = request.body
 

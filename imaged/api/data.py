@@ -105,8 +105,7 @@ class Data:
             if found.row["status"] != states.QUEUED:
                 states.check_move(found.row["status"], status)
                 raise conflict(f"Image {found.row['id']} has bytes already.")
-            resource = quota.STAGED if status == states.UPLOADING else quota.SIZE
-            wanted = {quota.UPLOADING: 1, resource: max(1, (size or 0) // quota.MIB)}
+            wanted = {quota.UPLOADING: 1, quota.bytes_of(status): quota.mib(size or 1)}
             await limits.check(db, call, found.row["owner"], wanted)
             _check_described(found.row, status)
             return await self._intake.claim(db, found.row, status)

@@ -87,7 +87,7 @@ class Imports:
             if row is None:
                 raise images.absent(found.row["id"])
             _check_start(row, body["method"]["name"])
-            await limits.check(db, call, row["owner"], {quota.SIZE: 1})
+            await limits.check(db, call, row["owner"], {quota.SIZE: quota.mib(row["size"] or 1)})
             await rows.insert(db, tasks.TABLE, task)
             changes = {"task_id": task["id"], "failed_import": ""}
             await images.change(db, row, self._library.now_us(), **changes)

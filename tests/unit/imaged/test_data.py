@@ -467,3 +467,29 @@ def test_a_project_is_held_to_its_limits(site: ImageSite) -> None:
     assert usage["image_count_total"] == {"usage": 2, "limit": 2}
     site.call("DELETE", f"/v2/images/{first['id']}")
     assert site.upload(second["id"], bytes(2 * MIB)).status == 204
+
+
+@pytest.mark.parametrize("where", ["file", "stage"])
+def test_bytes_that_nobody_announced_end_at_the_limit(site: ImageSite, where: str) -> None:
+    """The end of the body is not waited for."""
+    site.limit(image_size_total=1, image_stage_total=1)
+    image = site.image()["id"]
+    upload = site.dawdle(image, b"x", where, announced=False)
+    site.late.feed(bytes(MIB))
+    assert site.run(asyncio.wait_for(upload, 10)).status == 413
+    assert (site.show(image)["status"], site.volume_of(image)) == ("queued", "")
+
+
+@pytest.mark.parametrize("where", ["file", "stage"])
+def test_of_two_uploads_that_fit_alone_the_later_one_is_refused(
+    site: ImageSite, where: str
+) -> None:
+    """Bytes count when they are there, so room is asked for again then."""
+    site.limit(image_size_total=3, image_stage_total=3)
+    slow, quick = site.image()["id"], site.image()["id"]
+    upload = site.dawdle(slow, bytes(2 * MIB - 1), where)
+    assert (site.upload if where == "file" else site.stage)(quick, bytes(2 * MIB)).status == 204
+    site.late.feed(b"x")
+    site.late.finish()
+    assert site.run(upload).status == 413
+    assert (site.show(slow)["status"], site.volume_of(slow)) == ("queued", "")

@@ -13,7 +13,7 @@ from imaged import images
 from imaged.download import Download
 from imaged.importing import telling
 from tests import disk_images as made
-from tests.image_site import MIB, PROJECTS, ImageSite
+from tests.image_site import MIB, OCTETS, PROJECTS, ImageSite
 from tests.web_server import WebServer
 
 
@@ -142,6 +142,46 @@ def test_a_task_is_held_to_the_limits(site: ImageSite, web: WebServer, resource:
     given = {"import_from": f"{web.url}/disk", "import_from_format": "raw", "image_properties": {}}
     body = {"type": "import", "input": given}
     assert site.call("POST", "/v2/tasks", body, who="admin").status == 413
+
+
+@pytest.mark.parametrize("announced", [True, False])
+def test_a_download_is_held_to_the_limits(site: ImageSite, web: WebServer, announced: bool) -> None:
+    """What fits exactly comes; of a byte more nothing stays, and the task says why."""
+    site.limit(image_size_total=2)
+    web.files |= {"/fits": b"x" * (2 * MIB), "/more": b"x" * (2 * MIB + 1)}
+    web.chunked |= set() if announced else set(web.files)
+    image = site.fetch(f"{web.url}/more")
+    (task,) = site.call("GET", f"/v2/images/{image['id']}/tasks").body["tasks"]
+    assert (image["status"], site.volume_of(image["id"])) == ("queued", "")
+    assert "image_size_total" in task["message"]
+    assert site.fetch(f"{web.url}/fits")["status"] == "active"
+
+
+@pytest.mark.parametrize("late", [False, True])
+def test_staged_bytes_are_imported_only_into_room(site: ImageSite, late: bool) -> None:
+    """Refused at once, or when others have taken it since; they stay staged."""
+    site.limit(image_size_total=3)
+    staged = site.image()["id"]
+    assert site.stage(staged, bytes(2 * MIB)).status == 204
+    asked = ("POST", f"/v2/images/{staged}/import", {"method": {"name": "glance-direct"}})
+    assert not late or site.call(*asked).status == 202
+    site.image(bytes(2 * MIB))
+    assert late or site.call(*asked).status == 413
+    site.settle()
+    assert site.show(staged)["status"] == "uploading"
+
+
+def test_a_download_asks_for_room_again_at_its_end(site: ImageSite, web: WebServer) -> None:
+    """Somebody else has taken it while the bytes were written."""
+    site.limit(image_size_total=1)
+    web.files["/disk"] = b"x" * 1000
+    other = site.image()["id"]
+    site.env.meanwhile.append(
+        site.acall("PUT", f"/v2/images/{other}/file", raw=b"y", headers=OCTETS)
+    )
+    image = site.fetch(f"{web.url}/disk")
+    assert (site.show(other)["status"], image["status"]) == ("active", "queued")
+    assert site.volume_of(image["id"]) == ""
 
 
 def test_a_task_makes_an_image(site: ImageSite, web: WebServer) -> None:
