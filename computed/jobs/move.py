@@ -198,9 +198,11 @@ async def shelve(service: Service, work: Row) -> Finish:
     await job.until_gone()
     for disk in await job.disks():
         await parts.hold_disk(job, disk)
-    for nic in await job.nics():
-        if nic["port_id"] and nic["asked"].get("bound"):
-            await job.change_nic(nic["id"], asked={**nic["asked"], "bound": ""})
+    async with job.writing() as db:
+        nowhere = {**await servers.get(db, job.server_id), "host": None}
+        for nic in await servers.nics_of(db, job.server_id):
+            if nic["port_id"]:
+                await parts.claim_nic(db, service, nowhere, nic)
 
     async def finish(db: Connection) -> None:
         await claims.release(db, service, job.server_id)

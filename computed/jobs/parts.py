@@ -345,7 +345,9 @@ async def give_back_nic(db: Connection, service: Service, server: Row, nic: Row)
     if nic["port_id"]:
         host = await hosts.named(db, server["host"] or "")
         heard = host is None or hosts.alive(service, host)
-        let_go = heard and nic["port_id"] not in server["seen"]["interfaces"]
+        # a port that has not followed its server yet is where another machine may have it
+        there = nic["asked"].get("bound") == server["host"]
+        let_go = heard and there and nic["port_id"] not in server["seen"]["interfaces"]
         end = service.networks.delete_port if nic["made"] else service.networks.release_port
         await end(db, nic["port_id"], nic["server_id"], let_go=let_go)
     await rows.delete(db, servers.NICS, servers.NICS.c.id == nic["id"])

@@ -434,6 +434,45 @@ def test_a_server_is_evacuated_from_a_host_that_died(small: ComputeSite) -> None
     assert (row["status"], row["OS-EXT-SRV-ATTR:host"]) == ("ACTIVE", alive)
 
 
+def test_an_address_rests_for_the_dead_host_of_a_server_that_is_deleted_on_its_way(
+    small: ComputeSite,
+) -> None:
+    """The host that it was to be evacuated to has no machine with that port; the one that is cut off may."""
+    row = small.boot()
+    name, dead = row["id"], row["OS-EXT-SRV-ATTR:host"]
+    agent = {"version": "", "tunnel_address": "192.0.2.1"}
+    assert (
+        small.call("POST", f"/host/{dead}", agent, who="service", prefix="/network").status == 204
+    )
+    small.apis[dead].down = True
+    small.env.advance(20)
+    small.report(next(host for host in small.fakes if host != dead))
+    assert small.admin("POST", f"/servers/{name}/action", {"evacuate": {}}).status == 200
+    assert small.call("DELETE", f"/servers/{name}").status == 204
+    small.settle()
+    assert (small.status(name), machines(small)) == ("gone", {name: "running"})
+    assert small.networks.add().addresses[0][1] != row["addresses"]["private"][0]["addr"]
+
+
+def test_the_port_of_a_shelved_server_is_on_no_host(small: ComputeSite) -> None:
+    """It stays the server's, with its address, and comes to the next host with it."""
+    row = small.boot()
+    name = row["id"]
+
+    def bound() -> tuple[str, str]:
+        (port,) = small.admin("GET", "/ports", prefix="/network/v2.0").body["ports"]
+        return port["device_id"], port["binding:host_id"]
+
+    small.act(name, "shelve")
+    assert (small.status(name), bound()) == ("SHELVED_OFFLOADED", (name, ""))
+    small.act(name, "unshelve")
+    after = small.show(name)
+    assert (bound(), after["addresses"]) == (
+        (name, after["OS-EXT-SRV-ATTR:host"]),
+        row["addresses"],
+    )
+
+
 def test_two_requests_cannot_both_take_the_last_of_a_quota(small: ComputeSite) -> None:
     small.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"instances": 1}})
     small.begin()
