@@ -9,11 +9,15 @@ from __future__ import annotations
 from blockd import making, volumes, work
 from blockd.service import Service
 from blockd.states import VolumeEvent
+from core import rows
 from core.api.context import RequestContext
 from core.api.fault import bad_request
 from core.database import Connection
+from core.jobs.queue import LEASE_US, SECOND_US
 from core.rows import Row
 from imaged.image_api import Image
+
+KIND = "volume.reimage"
 
 
 async def fitting_image(
@@ -50,7 +54,7 @@ async def begin(
         db,
         service,
         context,
-        "volume.reimage",
+        KIND,
         row["id"],
         deadline_s=7200,
         image_id=image.id,
@@ -59,3 +63,18 @@ async def begin(
         unmarked=unmarked and row["status"] != "error",
     )
     return engine_id
+
+
+async def call_off(
+    db: Connection, service: Service, context: RequestContext, engine_id: str
+) -> None:
+    """Nobody waits any more for these new contents: a volume that has not got them yet keeps what it has."""
+    for job in await rows.matching(db, work.TABLE, kind=KIND):
+        if job["parameters"]["engine_id"] == engine_id:
+            await work.JOBS.end(db, job["id"])
+            unmarked = job["parameters"].get("unmarked")
+            event = VolumeEvent.UNCHANGED if unmarked else VolumeEvent.NOT_REIMAGED
+            await volumes.move(db, service, job["subject_id"], event)
+            # whoever is at it goes on making them until he finds his lease gone
+            delay_s = 0 if job["owner"] is None else LEASE_US // SECOND_US
+            await work.add(db, service, context, "volume.tidy", engine_id, delay_s=delay_s)

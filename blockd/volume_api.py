@@ -283,6 +283,12 @@ class VolumeAPI:
                 db, self._service, asked, row, image_id, reserved=True, unmarked=True
             )
 
+    async def give_up_reimage(
+        self, db: Connection, context: RequestContext, contents_id: str
+    ) -> None:
+        """The volume that `reimage` has promised these contents does not get them any more; nothing when it has them."""
+        await reimage.call_off(db, self._service, context, contents_id)
+
 
 async def _allowed(db: Connection, context: RequestContext, volume_id: str) -> Row:
     return await allowed(db, context, volumes.TABLE, volume_id, "Volume")

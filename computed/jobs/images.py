@@ -191,7 +191,7 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
 async def end_jobs(db: Connection, service: Service, server_id: str, kinds: str = "") -> None:
     """Nothing that is under way with a server goes on but its removal: whoever is at it can write no more.
 
-    Images that were being made of it go. `kinds`: what the names of those jobs begin with that end.
+    Images that were being made of it go, and its volume gets no other one. `kinds`: what the names of those jobs begin with that end.
     """
     table = servers.JOBS.table
     for work in await rows.matching(db, table, subject_id=server_id):
@@ -199,6 +199,8 @@ async def end_jobs(db: Connection, service: Service, server_id: str, kinds: str 
             await drop(db, service, work["parameters"])
         elif work["kind"] == "server.shelve" and work["parameters"].get("image_id"):
             await drop(db, service, work["parameters"], done=True)
+        elif work["kind"] == "server.reimage":
+            await parts.follow_volume(db, service, server_id, work["parameters"])
     ending = table.c.kind.startswith(kinds), table.c.kind != "server.delete"
     await rows.delete(db, table, table.c.subject_id == server_id, *ending)
 

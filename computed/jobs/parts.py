@@ -101,6 +101,28 @@ async def volume_made(job: ServerJob, volume_id: str) -> Volume:
     raise busy(f"volume {volume_id} is not ready yet")
 
 
+async def follow_volume(db: Connection, service: Service, server_id: str, asked: Row) -> None:
+    """A rebuild waits no longer for its root volume: that keeps what it holds now, and the machine is made for the guest in it."""
+    disks, own = await servers.disks_of(db, server_id), service.context()
+    root = next((one for one in disks if one["boot_index"] == 0), None)
+    if root is None or "contents_id" not in asked:
+        return
+    await service.volumes.give_up_reimage(db, own, asked["contents_id"])
+    try:
+        held = await service.volumes.volume(db, own, root["volume_id"])
+    except NotFound:  # removed by force
+        return
+    if held.contents_id != asked["contents_id"]:
+        return
+    image: Row = asked.get("image") or (await servers.get(db, server_id))["image"]
+    bus, changes = guest.disk_bus(image.get("properties", {})), Row(image=image)
+    if root["bus"] != bus:  # the new guest may have drivers for another one
+        device = making.free_device({one["device"] for one in disks if one is not root}, bus)
+        await rows.update(db, servers.DISKS, root["id"], {"bus": bus, "device": device})
+        changes["root_device"] = device
+    await servers.change(db, service, server_id, **changes)
+
+
 async def fit_disks(job: ServerJob, flavor: Row) -> None:
     """A server has the disks that its new flavor promises, as large as it says; its machine is off. None becomes smaller, or goes."""
     disks = await job.disks()

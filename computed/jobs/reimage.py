@@ -7,12 +7,13 @@ from __future__ import annotations
 
 from functools import partial
 
-from computed import guest, making, servers, states
+from computed import servers, states
 from computed.jobs import parts
 from computed.jobs.change import lacks_disk, on_power_failure
 from computed.jobs.move import bring
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended
 from computed.service import Service
+from core import rows
 from core.database import Connection
 from core.errors import Refused
 from core.rows import Row
@@ -28,9 +29,10 @@ async def rebuild(service: Service, work: Row) -> Finish:
     if job.asked["image_id"] and row["progress"] < IMAGED:
         await job.change(task_state="rebuild_block_device_mapping")
         await _begin_again(job, job.asked["image_id"])
-        image: Row = job.asked.get("image") or row["image"]
-        await _plug_as_told(job, guest.disk_bus(image.get("properties", {})))
-        await job.change(task_state="rebuild_spawning", progress=IMAGED, image=image)
+        async with job.writing() as db:
+            await parts.follow_volume(db, service, job.server_id, job.asked)
+            spawning = {"task_state": "rebuild_spawning", "progress": IMAGED}
+            await servers.change(db, service, job.server_id, **spawning)
     await bring(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
     end = states.STOPPED if job.asked["was"] == states.STOPPED else states.ACTIVE
 
@@ -43,16 +45,6 @@ async def rebuild(service: Service, work: Row) -> Finish:
 
 async def _root(job: ServerJob) -> Row:
     return next(one for one in await job.disks() if one["boot_index"] == 0)
-
-
-async def _plug_as_told(job: ServerJob, bus: str) -> None:
-    """The guest that is in the volume now may have drivers for another bus than the one before."""
-    root = await _root(job)
-    if root["bus"] != bus:
-        taken = {one["device"] for one in await job.disks()}
-        device = making.free_device(taken, bus)
-        await job.change_disk(root["id"], bus=bus, device=device)
-        await job.change(root_device=device)
 
 
 async def _begin_again(job: ServerJob, image_id: str) -> None:
@@ -73,4 +65,13 @@ async def _begin_again(job: ServerJob, image_id: str) -> None:
         raise Refused("NotImaged", f"volume {disk['volume_id']} could not be given the image")
 
 
-HANDLERS = {"server.reimage": JobHandler(rebuild, on_power_failure)}
+async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
+    """In error, with what its volume holds now."""
+    now = (
+        await rows.by_id(db, servers.JOBS.table, work["id"]) or work
+    )  # this attempt may have asked
+    await parts.follow_volume(db, service, work["subject_id"], now["parameters"])
+    await on_power_failure(service, db, work, reason)
+
+
+HANDLERS = {"server.reimage": JobHandler(rebuild, on_failure)}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 
 import pytest
@@ -275,3 +276,33 @@ def test_a_server_that_has_lost_its_root_volume_is_not_rebuilt(
     name, root = booted(small)
     small.volumes.do(lambda db: rows.delete(db, servers.DISKS, servers.DISKS.c.volume_id == root))
     assert small.act(name, "rebuild", {"imageRef": IMAGE}, version=version).status == 409
+
+
+@pytest.mark.parametrize("imaged", [False, True])
+@pytest.mark.parametrize("end", ["deadline", "reset"])
+def test_a_rebuild_that_has_ended_leaves_volume_and_machine_with_one_image(
+    small: ComputeSite, end: str, imaged: bool
+) -> None:
+    """Block storage is late. What it has not done by then it does not do; for what it has done the machine is made."""
+    small.images.add(OTHER, name="other", properties={"hw_firmware_type": "uefi"})
+    name, root = booted(small)
+    small.call("POST", f"/servers/{name}/action", {"rebuild": {"imageRef": OTHER}})
+    loops = (small.worker, *small.agents.values())
+    tasks: list[asyncio.Task[None]] = [small.loop.create_task(one.run_for_ever()) for one in loops]
+    small.wait_for(lambda: small.volumes.held[root].status == "downloading")
+    small.run(small._stop(tasks))
+    if imaged:
+        small.run(small.volumes.worker.run_until_idle())
+    if end == "reset":
+        small.admin("POST", f"/servers/{name}/action", {"os-resetState": {"state": "error"}})
+    else:
+        small.env.advance(1000)
+        small.run(small.worker.run_until_idle())
+    assert small.status(name) == "ERROR"
+    small.settle()
+    small.act(name, "reboot", {"type": "HARD"})
+    held, firmware = small.volumes.held[root], machine_of(small, name).domain.firmware
+    assert (small.status(name), held.status) == ("ACTIVE", "in-use")
+    assert (held.image_properties["image_id"], firmware) == (
+        (OTHER, "uefi") if imaged else (IMAGE, "")
+    )
