@@ -13,7 +13,6 @@ from computed.jobs.change import lacks_disk, on_power_failure
 from computed.jobs.move import bring
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended
 from computed.service import Service
-from core import rows
 from core.database import Connection
 from core.errors import Refused
 from core.rows import Row
@@ -67,10 +66,7 @@ async def _begin_again(job: ServerJob, image_id: str) -> None:
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """In error, with what its volume holds now."""
-    now = (
-        await rows.by_id(db, servers.JOBS.table, work["id"]) or work
-    )  # this attempt may have asked
-    await parts.follow_volume(db, service, work["subject_id"], now["parameters"])
+    await parts.follow_volume(db, service, work["subject_id"], work["parameters"])
     await on_power_failure(service, db, work, reason)
 
 

@@ -16,6 +16,7 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 
 import sqlalchemy as sa
 
+from core import rows
 from core.database import Connection, Database
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
@@ -304,7 +305,9 @@ class Worker(Generic[S]):
             if handler.on_failure is None:
                 await self._queue.put_off(db, row["id"], self._service.now_us())
                 return
-            await handler.on_failure(self._service, db, row, reason)
+            # with what this attempt has written down of what it made
+            now = await rows.by_id(db, self._queue.table, row["id"]) or row
+            await handler.on_failure(self._service, db, now, reason)
             await self._queue.end(db, row["id"])
 
     async def run_until_idle(self, rounds: int = 200) -> None:

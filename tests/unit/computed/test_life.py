@@ -473,6 +473,19 @@ def test_the_port_of_a_shelved_server_is_on_no_host(small: ComputeSite) -> None:
     )
 
 
+@pytest.mark.parametrize(("action", "body"), [("createImage", {"name": "i"}), ("shelve", None)])
+def test_an_image_that_comes_to_nothing_leaves_no_snapshot(
+    small: ComputeSite, action: str, body: object
+) -> None:
+    """Also when the attempt that fails is the one that has taken it."""
+    name = small.boot()["id"]
+    assert small.call("POST", f"/servers/{name}/action", {action: body}).status == 202
+    (image,) = small.images.held.keys() - {IMAGE}
+    assert small.call("DELETE", f"/images/{image}", prefix="/image/v2").status == 204
+    small.settle()
+    assert small.volumes.snapshots == {}
+
+
 def test_two_requests_cannot_both_take_the_last_of_a_quota(small: ComputeSite) -> None:
     small.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"instances": 1}})
     small.begin()
