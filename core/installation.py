@@ -293,4 +293,4 @@ class Installation:
             command = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
         except OSError:
             return False
-        return module.encode() in command and str(self.data).encode() in command
+        return module.encode() in command and bytes(self.data) in command

@@ -458,7 +458,7 @@ def remove_socket(path: Path) -> None:
 @contextlib.contextmanager
 def short_path(path: str) -> Iterator[str]:
     """Yield a name for a unix socket that fits sun_path (108 bytes), through /proc for deep directories."""
-    if len(path.encode()) <= UNIX_PATH_BYTES_MAX:
+    if len(os.fsencode(path)) <= UNIX_PATH_BYTES_MAX:
         yield path
         return
     directory, name = os.path.split(path)

@@ -23,7 +23,7 @@ RETRY_S = 0.05
 
 def host_namespace(installation: Installation) -> str:
     """Name of the namespace that stands for this cloud's host; those of its networks and routers begin with it."""
-    digest = hashlib.sha256(str(installation.data).encode()).hexdigest()
+    digest = hashlib.sha256(bytes(installation.data)).hexdigest()
     return f"rs-{digest[:DIGITS]}"
 
 

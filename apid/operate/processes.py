@@ -70,7 +70,7 @@ def helpers_of(installation: Installation) -> list[tuple[str, int]]:
             except OSError:
                 continue
             name = Path(words[0].decode(errors="replace")).name
-            ours = any(word.startswith(str(installation.data).encode()) for word in words)
+            ours = any(word.startswith(bytes(installation.data)) for word in words)
             if name in HELPERS and ours:
                 found.append((name, int(entry.name)))
     return sorted(found)

@@ -18,6 +18,7 @@ import shutil
 import signal
 from collections.abc import Callable
 from pathlib import Path
+from urllib.parse import quote
 
 from core.errors import Unavailable
 from core.real import make_directory, write_durably
@@ -53,6 +54,7 @@ for name in run lib log cache etc; do
   case $name in cache) mount --bind "$2" "$place";; *) mount --bind "$1/$name" "$place";; esac
 done
 ulimit -c 0  # a guest that crashes its QEMU would leave all its memory on our disk
+cd "$1"  # for its log, whose name may have no blank
 exec libvirtd -f /etc/libvirt/libvirtd.conf -p "$1/libvirtd.pid"
 """
 QEMU_CONF = """\
@@ -93,7 +95,7 @@ class Libvirtd:
     @property
     def uri(self) -> str:
         """Where its users find it."""
-        return f"qemu:///system?socket={self.socket}"
+        return f"qemu:///system?socket={quote(os.fsencode(self.socket))}"
 
     def pid(self) -> int:
         """Its process, or 0."""
@@ -105,7 +107,7 @@ class Libvirtd:
             'auth_unix_ro = "none"\nauth_unix_rw = "none"\n'
             'unix_sock_rw_perms = "0700"\nunix_sock_ro_perms = "0700"\n'
             f"max_client_requests = {REQUESTS_MAX}\n"
-            f'host_uuid = "{host_uuid}"\nlog_outputs = "3:file:{self._directory}/libvirtd.log"\n'
+            f'host_uuid = "{host_uuid}"\nlog_outputs = "3:file:libvirtd.log"\n'
         )
         texts = {"qemu.conf": QEMU_CONF, "libvirtd.conf": own, "virtlogd.conf": LOGGER_CONF}
         return {self._directory / "etc" / name: text.encode() for name, text in texts.items()}

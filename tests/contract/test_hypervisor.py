@@ -61,7 +61,7 @@ async def by_libvirt(root: Path) -> AsyncIterator[Hypervisor]:
     await namespace.ensure(name)
     for words in (("tuntap", "add", TAP, "mode", "tap"), ("link", "set", TAP, "up")):
         subprocess.run(["ip", "-n", name, *words], check=True)
-    daemon = Libvirtd(root / "lv", name)
+    daemon = Libvirtd(root / "l ä", name)  # people call directories so
     (root / "m").mkdir()
     await daemon.start(str(uuid.uuid4()))
     hypervisor = LibvirtHypervisor(
