@@ -6,6 +6,7 @@ left as it was found. The two APIs of one cloud are two targets with the same pr
 
 from __future__ import annotations
 
+import os
 import shutil
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from bench.connection import Failed
 from bench.peer_swift import SwiftPeer
 from bench.processes import cpu_seconds, memory_bytes
 from cli.env import near_variables
+from cli.whose import meaning
 from core.installation import Installation
 
 S3, SWIFT = "s3", "swift"
@@ -125,17 +127,22 @@ def own_cloud(directory: Path) -> Iterator[Installation]:
     installation = Installation(directory)
     ports = ("--object-port", "0", "--api-port", "0")
     try:
-        _ringstack("up", "--data", str(directory), "--detach", "--without", "compute", *ports)
+        _ringstack(directory, "up", "--detach", "--without", "compute", *ports)
         yield installation
     finally:
-        _ringstack("down", "--data", str(directory))
+        _ringstack(directory, "down")
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def _ringstack(*arguments: str) -> None:
+def _ringstack(data: Path, *arguments: str) -> None:
     command = [sys.executable, "-m", "cli.main", *arguments]
     done = subprocess.run(
-        command, capture_output=True, text=True, check=False, cwd=Path(__file__).parent.parent
+        command,
+        capture_output=True,
+        text=True,
+        check=False,
+        cwd=Path(__file__).parent.parent,
+        env={**os.environ, **meaning(data)},
     )
     if done.returncode:
         raise Failed("CloudFailed", (done.stderr or done.stdout).strip())

@@ -30,6 +30,11 @@ def default_data() -> Path:
     return next((data for data in _candidates() if _is_cloud(data)), own_data())
 
 
+def meaning(data: Path) -> dict[str, str]:
+    """The environment in which commands mean this cloud, and nobody remembers it afterwards."""
+    return {VARIABLE: str(data.absolute())}
+
+
 def _is_cloud(data: Path) -> bool:
     """Whether one is there that we may look at: the machine's is its owner's."""
     try:
@@ -45,8 +50,9 @@ def own_data() -> Path:
 
 
 def _candidates() -> Iterator[Path]:
-    for home in _homes():
-        yield home / HOME_DATA
+    homes = list(_homes())
+    yield from (home / HOME_DATA for home in homes)
+    for home in reversed(homes):  # what root has tried once does not hide the caller's
         yield from _remembered(home / ".config" / NOTE)
     yield from _remembered(_own_note())
     yield from _noted(MACHINE_NOTE)
@@ -62,7 +68,9 @@ def _homes() -> Iterator[Path]:
 
 
 def _own_note() -> Path:
-    return Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / NOTE
+    """With `sudo` that of whoever called it, who is to find the same cloud without."""
+    *_, home = _homes()
+    return Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config") / NOTE
 
 
 def _remembered(note: Path) -> Iterator[Path]:
@@ -75,7 +83,7 @@ def _remembered(note: Path) -> Iterator[Path]:
 
 def _noted(note: Path) -> Iterator[Path]:
     with contextlib.suppress(OSError, ValueError):
-        yield Path(note.read_text().removesuffix("\n"))
+        yield Path(os.fsdecode(note.read_bytes()).removesuffix("\n"))
 
 
 def remember(data: Path) -> None:
@@ -85,4 +93,4 @@ def remember(data: Path) -> None:
         return
     with contextlib.suppress(OSError):  # a home that cannot be written is no reason not to start
         make_directory(note.parent)
-        write_durably(note, f"{data}\n".encode())
+        write_durably(note, os.fsencode(f"{data}\n"))

@@ -12,6 +12,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from cli.whose import meaning
 from core.errors import Unavailable
 from core.installation import Installation
 from core.real import FAULTS_FILE, FaultsWanted, FaultyDisk
@@ -120,7 +121,7 @@ class LiveNode:
         command = [sys.executable, "-m", "cli.main", *arguments]
         return subprocess.Popen(
             self.network.command(self.number, *command, "--data", str(self.installation.data)),
-            env={**os.environ, FAULTS_FILE: str(self._faults)},
+            env={**os.environ, **meaning(self.installation.data), FAULTS_FILE: str(self._faults)},
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

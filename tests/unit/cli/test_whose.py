@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from bench.target import own_cloud
 from cli import whose
 from cli.autostart import install_all, unit_text, warnings
 from cli.main import main
@@ -80,6 +81,38 @@ def test_the_shell_and_sudo_say_whose_cloud_it_is(
     result = CliRunner().invoke(main, ["env"])
     assert str(tmp_path / "other") in result.output
     assert "--data DIR" in result.output
+
+
+def test_with_and_without_sudo_the_same_cloud_is_remembered(
+    home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Whatever root has tried before; and a name need not be text."""
+    whose.remember(cloud(tmp_path / "tried"))
+    assert (home / ".config").is_dir()
+    monkeypatch.setenv("SUDO_USER", "ann")
+    monkeypatch.setattr(os, "geteuid", lambda: 0)
+    account = pwd.struct_passwd(("ann", "x", 7, 7, "", str(tmp_path / "ann"), "/bin/sh"))
+    monkeypatch.setattr(pwd, "getpwnam", lambda _: account)
+    named = cloud(tmp_path / os.fsdecode(b"gro\xdf"))
+    whose.remember(named)
+    assert whose.default_data() == named
+    monkeypatch.delenv("SUDO_USER")
+    monkeypatch.setenv("HOME", account.pw_dir)
+    assert whose.default_data() == named
+    callers = cloud(tmp_path / "ann" / whose.HOME_DATA)
+    monkeypatch.setenv("SUDO_USER", "ann")
+    monkeypatch.setenv("HOME", str(home))
+    assert whose.default_data() == callers
+
+
+@pytest.mark.slow
+def test_a_cloud_of_a_benchmark_is_not_remembered(home: Path, tmp_path: Path) -> None:
+    """Commands would go to it while it runs, and to none afterwards."""
+    mine = cloud(tmp_path / "mine")
+    whose.remember(mine)
+    with own_cloud(tmp_path / "measured"):
+        assert whose.default_data() == mine
+    assert (home / ".config" / whose.NOTE).read_text() == f"{mine}\n"
 
 
 def test_a_machine_starts_its_cloud(tmp_path: Path) -> None:
