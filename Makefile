@@ -10,6 +10,8 @@ RUN_STAMP := $(VENV)/.ready
 DEV_STAMP := $(VENV)/.ready-dev
 # Daemons and commands start hundreds of times: without kept bytecode each start compiles all of the source again.
 unexport PYTHONDONTWRITEBYTECODE
+# After `sudo make`, whoever owns the clone can go on installing without.
+HAND_OVER = [ -O . ] || [ "$$(id -u)" != 0 ] || chown -hR --reference=. $(VENV)
 
 .PHONY: help setup dev guests install up test long fmt lint types imports tidy quick sim databases api system bench clean
 
@@ -21,12 +23,14 @@ setup: $(RUN_STAMP) guests ## Install what is missing: Debian packages and .venv
 $(RUN_STAMP): requirements.txt pyproject.toml setup.sh
 	@./setup.sh "$(PYTHON)" "$(VENV)" requirements.txt
 	@touch $(RUN_STAMP)
+	@$(HAND_OVER)
 
 dev: $(DEV_STAMP) guests ## The same, with what tests and checks need
 
 $(DEV_STAMP): requirements-dev.txt pyproject.toml setup.sh
 	@./setup.sh "$(PYTHON)" "$(VENV)" requirements-dev.txt
 	@touch $(RUN_STAMP) $(DEV_STAMP)
+	@$(HAND_OVER)
 
 # Looked at each time: it may have failed for want of a network, or of root.
 guests: $(RUN_STAMP)

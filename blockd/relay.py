@@ -16,6 +16,7 @@ from blockd.nbd.negotiation import Negotiation
 from blockd.nbd.psk import PskClient
 from core.errors import Corrupt
 from core.link import remove_socket, short_path
+from core.real import leave_to_owner, make_directory
 
 log = logging.getLogger("ringstack.block")
 
@@ -36,11 +37,12 @@ class Relay:
 
     async def listen(self) -> None:
         """Take clients at the socket, which its owner alone may open."""
-        self._path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(self._path.parent)
         remove_socket(self._path)
         with short_path(str(self._path)) as short:
             self._server = await asyncio.start_unix_server(self._carry, short, limit=PIECE_BYTES)
         self._path.chmod(0o600)
+        leave_to_owner(self._path)
 
     async def close(self) -> None:
         """Cut everybody off."""

@@ -14,12 +14,13 @@ from pathlib import Path
 
 import click
 
+from cli.guests import INSTALLED
 from cli.options import data_option
 from cli.whose import MACHINE_NOTE
 from core.errors import Conflict, Refused
 from core.real import write_durably
 
-COMMAND = Path("usr/local/bin/ringstack")
+COMMAND = INSTALLED.relative_to("/")
 UNIT = Path("etc/systemd/system/ringstack.service")
 
 
@@ -65,7 +66,7 @@ def install_all(root: Path, program: Path, data: Path) -> list[str]:
         path.parent.mkdir(0o755, parents=True, exist_ok=True)  # all users read these
     link.unlink(missing_ok=True)
     link.symlink_to(program)
-    write_durably(note, f"{data}\n".encode(), 0o644)
+    write_durably(note, os.fsencode(f"{data}\n"), 0o644)
     write_durably(unit, unit_text(link, data).encode(), 0o644)
     return [
         f"{link}: the command, for all users",

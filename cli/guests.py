@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import os
 import pwd
+import shlex
 import shutil
 import subprocess
 import sys
@@ -18,6 +19,7 @@ from computed.agent.domain_xml import OVMF
 from networkd.agent import needs
 
 COMPUTE = "compute"
+INSTALLED = Path("/usr/local/bin/ringstack")  # by `make install`
 PACKAGES = {  # program: package of Debian
     "qemu-system-x86_64": "qemu-system-x86",
     "libvirtd": "libvirt-daemon",
@@ -70,10 +72,17 @@ def complete() -> bool:
     return not packages() and has_account() and has_novnc()
 
 
+def as_root() -> str:
+    """How to call `ringstack` with `sudo`, whose path has it only after `make install`."""
+    program = Path(sys.prefix) / "bin" / "ringstack"
+    installed = INSTALLED.resolve() == program.resolve()
+    return f"sudo {'ringstack' if installed else shlex.quote(str(program))}"
+
+
 def missing(data: Path | None = None) -> str:
     """What is in the way (of those of a cloud in `data`), and what to do; empty when guests can run."""
     if os.geteuid() != 0:
-        return "networks and guests need root: stop the cloud, and start it with `sudo`"
+        return f"networks and guests need root: `ringstack down`, then `{as_root()} up`"
     if data is not None and len(os.fsencode(data)) > DATA_BYTES_MAX:
         return f"the path of --data is longer than {DATA_BYTES_MAX} bytes, and sockets of guests are below it"
     if not complete():
@@ -127,7 +136,7 @@ def main() -> None:
     if os.geteuid() != 0:
         install_them = "" if complete() and not tool_packages() else "`sudo make setup`, and "
         sys.stdout.write(
-            f"servers and networks need {install_them}a cloud that is started with `sudo`\n"
+            f"servers and networks need {install_them}`sudo make up` or `{as_root()} up`\n"
         )
         return
     if shutil.which("apt-get") is None:

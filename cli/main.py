@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import importlib
 import os
+import shutil
 import signal
 import sys
+from pathlib import Path
 from typing import Any
 
 import click
 
-from core.errors import RingstackError
+from core.errors import Refused, RingstackError
 
 COMMANDS = {
     "up": ("cli.up", "Start a cloud on this machine (made at the first start)."),
@@ -53,8 +55,30 @@ def find_system_tools() -> None:
     os.environ["PATH"] = ":".join(dict.fromkeys((*known, *SYSTEM_TOOLS)))
 
 
+class OfRoot(Refused):
+    """The files and daemons of the cloud in `data` are root's."""
+
+    def __init__(self, why: str, data: Path) -> None:
+        super().__init__("OfRoot", f"{why} {data}: call this with `sudo`")
+        self.data = data
+
+
+def again_as_root(arguments: list[str], data: Path) -> None:
+    """Become the same command under `sudo`, which decides whether this user may. Returns where there is none."""
+    from cli.whose import VARIABLE
+
+    if sudo := shutil.which("sudo"):
+        click.echo("the cloud is root's: going on with sudo", err=True)
+        # Its path lacks this program, and it drops what the shell says of the cloud.
+        os.execv(sudo, ["sudo", "env", f"{VARIABLE}={data}", sys.executable, *arguments])  # noqa: S606
+
+
 class LazyGroup(click.Group):
     """A group that knows its commands by name and imports them when asked."""
+
+    def __call__(self) -> Any:
+        """Run as the program of this process, whose arguments are the context's `obj`."""
+        return self.main(obj=sys.orig_argv[1:])
 
     def list_commands(self, ctx: click.Context) -> list[str]:
         """Names in the order of use."""
@@ -81,6 +105,8 @@ class LazyGroup(click.Group):
         try:
             return super().invoke(ctx)
         except RingstackError as error:
+            if isinstance(error, OfRoot) and ctx.obj:
+                again_as_root(ctx.obj, error.data)
             raise click.ClickException(error.message) from error
         except PermissionError as error:
             if not os.geteuid():

@@ -11,7 +11,8 @@ import os
 import stat
 from pathlib import Path
 
-from core.errors import Refused, RingstackError
+from cli.main import OfRoot
+from core.errors import RingstackError
 from core.installation import Installation
 
 
@@ -49,10 +50,10 @@ def _give(place: Path, user: int, group: int) -> None:
 
 
 def check_ours(installation: Installation) -> None:
-    """Raises Refused for others than root where root runs this cloud, or ran it when it was cut off: files and daemons are root's."""
+    """Raises OfRoot for others than root where root runs this cloud, or ran it when it was cut off: files and daemons are root's."""
     with contextlib.suppress(FileNotFoundError):
         if os.geteuid() in {0, installation.pid_file.stat().st_uid}:
             return
         runs = installation.supervisor_pid() is not None
         text = "runs the cloud in" if runs else "ran, when it was cut off, the cloud in"
-        raise Refused("OfRoot", f"root {text} {installation.data}: call this with `sudo`")
+        raise OfRoot(f"root {text}", installation.data)

@@ -34,7 +34,7 @@ from core.api.client import Reply
 from core.errors import Conflict, NotFound, Refused, RingstackError, Unavailable
 from core.installation import Installation
 from core.keyring import Keyring
-from core.real import RealEnv, write_durably
+from core.real import RealEnv, make_directory, write_durably
 from core.service_identity import PROJECT_ID, ServiceIdentity
 from core.service_link import ServiceLink
 
@@ -422,7 +422,7 @@ def state_path(installation: Installation, one: Attached) -> Path:
 def remember(installation: Installation, one: Attached) -> None:
     """Write it down."""
     path = state_path(installation, one)
-    path.parent.mkdir(parents=True, exist_ok=True)
+    make_directory(path.parent)
     write_durably(path, msgspec.json.encode(one))
 
 

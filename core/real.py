@@ -666,9 +666,14 @@ def make_directory(path: Path) -> None:
         return
     make_directory(path.parent)
     path.mkdir(exist_ok=True, mode=0o700)
-    if owner := _other_owner(path.parent):
-        os.lchown(path, *owner)
+    leave_to_owner(path)
     sync_directory(path.parent)
+
+
+def leave_to_owner(path: Path, *, of: Path | None = None) -> None:
+    """What root has made in somebody's directory, or for the directory `of`, becomes that somebody's."""
+    if owner := _other_owner(of or path.parent):
+        os.lchown(path, *owner)
 
 
 def sync_directory(path: Path) -> None:

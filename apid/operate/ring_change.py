@@ -15,7 +15,7 @@ from apid.operate.live import Live, Voices, bytes_of_moves
 from apid.operate.ring_facts import cannot_lose, staged_changes
 from core.errors import Conflict, NotFound, Refused
 from core.installation import Installation
-from core.real import check_writable, make_directory
+from core.real import check_writable, leave_to_owner, make_directory
 from core.trust import Trust
 from ring.device import Device
 from ring.draft import Draft
@@ -115,9 +115,10 @@ def _usable(
     for device in devices_of(devices, wanted.node):
         if installation.device_path(device.path) == directory:
             raise Refused("DeviceTwice", f"{directory} is device {device.id} already")
-    if made:
+    if made and not directory.is_dir():
         try:
             make_directory(directory)
+            leave_to_owner(directory, of=installation.data)
         except OSError:
             raise Refused(
                 "NoDevice", f"{directory} is no directory and none can be made there"

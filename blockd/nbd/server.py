@@ -24,6 +24,7 @@ from blockd.nbd.wire import Transmission as Flags
 from core.admission import Admission, origin_of
 from core.errors import Corrupt
 from core.link import remove_socket, short_path
+from core.real import leave_to_owner, make_directory
 from core.trust import Trust, peer_name
 
 log = logging.getLogger("ringstack.nbd")
@@ -104,7 +105,7 @@ class NbdServer:
         self._exports[export.name] = export
         self._sessions.setdefault(export.name, set())
         path = self.socket(export.name)
-        self._directory.mkdir(mode=0o700, parents=True, exist_ok=True)
+        make_directory(self._directory)
         remove_socket(path)
         loop = asyncio.get_running_loop()
         with short_path(str(path)) as short:
@@ -112,6 +113,7 @@ class NbdServer:
                 lambda: Handshake(self, only=export.name), short
             )
         path.chmod(0o600)
+        leave_to_owner(path)
         return path
 
     async def remove(self, name: str) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import struct
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -393,3 +394,18 @@ def test_limits_slow_requests_down(tmp_path: Path) -> None:
             client.close()
 
     on_site(tmp_path, work)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root makes files of root's")
+def test_the_owner_of_a_cloud_that_root_runs_may_open_its_exports(tmp_path: Path) -> None:
+    """`qemu-img` needs no `sudo` for the address that `ringstack volume export` prints."""
+    os.chown(tmp_path, 65534, 65534)
+
+    async def work(site: Site) -> None:
+        found = [one.stat() for one in (site.path.parent, site.path)]
+        assert [(one.st_uid, one.st_mode & 0o777) for one in found] == [
+            (65534, 0o700),
+            (65534, 0o600),
+        ]
+
+    on_site(tmp_path / "nbd", work)

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 import contextlib
 import os
+import shlex
+import shutil
+import subprocess
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -11,6 +15,7 @@ import pytest
 from click.testing import CliRunner
 
 import cli.status  # noqa: F401 - while this checkout can be read
+from cli import guests
 from cli.main import main
 from cli.ownership import check_ours, hand_over
 from cli.up import own_command
@@ -124,3 +129,59 @@ def test_what_is_roots_is_told_in_one_line(tmp_path: Path) -> None:
     assert done.exit_code == 1
     assert "sudo ringstack status" in done.output
     assert len(done.output.splitlines()) == 1
+
+
+def test_a_command_for_roots_cloud_goes_on_with_sudo(
+    installation: Installation, tmp_path: Path
+) -> None:
+    """The same words, for the same cloud; where there is no `sudo`, the reason is told."""
+    installation.pid_file.write_text("1\n")
+    words = [
+        "-c",
+        f"import os, cli.main; os.geteuid = lambda: {SOMEBODY}; cli.main.main()",
+        "status",
+    ]
+
+    def call() -> subprocess.CompletedProcess[str]:
+        shell = {"PATH": str(tmp_path), "RINGSTACK_DATA": str(installation.data)}
+        return subprocess.run(
+            [sys.executable, *words], env=shell, capture_output=True, text=True, check=False
+        )
+
+    assert "call this with `sudo`" in call().stderr
+    (tmp_path / "sudo").write_text('#!/bin/sh\nprintf "%s\\n" "$@"\n')
+    (tmp_path / "sudo").chmod(0o755)
+    cloud = f"RINGSTACK_DATA={installation.data}"
+    assert call().stdout.splitlines() == ["env", cloud, sys.executable, *words]
+
+
+def test_a_device_that_root_makes_is_the_owners(tmp_path: Path) -> None:
+    """Who starts the cloud without root afterwards would lack it. A directory that was there stays whose it is."""
+    cloud, new, old = made(tmp_path / "cloud", "1"), tmp_path / "new", tmp_path / "old"
+    os.chown(cloud.data, SOMEBODY, SOMEBODY)
+    old.mkdir()
+    for path in (new, old):
+        words = ["ring", "add", "--data", str(cloud.data), "--path", str(path)]
+        assert CliRunner().invoke(main, words).exit_code == 0
+    assert (new.stat().st_uid, old.stat().st_uid) == (SOMEBODY, 0)
+
+
+@pytest.mark.parametrize("stamp", [".ready", ".ready-dev"])
+def test_what_root_installs_in_somebodys_clone_is_theirs(tmp_path: Path, stamp: str) -> None:
+    """After `sudo make setup`, `make dev` and `pip install` work without."""
+    for name in ("requirements.txt", "requirements-dev.txt", "pyproject.toml"):
+        (tmp_path / name).touch()
+    (tmp_path / "setup.sh").write_text('#!/bin/sh\nmkdir -p "$2/lib"\n')
+    (tmp_path / "setup.sh").chmod(0o755)
+    os.chown(tmp_path, SOMEBODY, SOMEBODY)
+    rules = Path(__file__).parents[3] / "Makefile"
+    subprocess.run(["make", "-f", rules, f".venv/{stamp}"], cwd=tmp_path, check=True)
+    assert {one.stat().st_uid for one in tmp_path.glob(".venv/*")} == {SOMEBODY}
+
+
+def test_advice_names_a_command_that_sudo_finds() -> None:
+    """Its path has no `ringstack` before `make install`."""
+    with somebody():
+        advice = guests.missing()
+    program = shlex.split(advice.split("`sudo ")[1].rstrip("`"))[0]
+    assert shutil.which(program, path=str(guests.INSTALLED.parent))
