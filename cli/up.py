@@ -485,6 +485,7 @@ def own_command(installation: Installation) -> Callable[[str], str]:
     of_root = "sudo " if "SUDO_USER" in os.environ and not os.geteuid() else ""
 
     def called(subcommand: str) -> str:
-        return f"{'' if subcommand == 'env' else of_root}{shlex.quote(name)} {subcommand}{data}"
+        owners = subcommand == "env" and installation.data.stat().st_uid
+        return f"{'' if owners else of_root}{shlex.quote(name)} {subcommand}{data}"
 
     return called

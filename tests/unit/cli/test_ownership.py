@@ -112,6 +112,8 @@ def test_whoever_started_it_with_sudo_is_told_to_stop_it_so(
     command = own_command(installation)
     assert command("down").startswith("sudo ")
     assert not command("env").startswith("sudo ")
+    os.chown(installation.data, 0, 0)  # made in /srv, say
+    assert command("env").startswith("sudo ")
 
 
 def test_a_disk_that_the_daemons_could_not_write_to_is_refused() -> None:
