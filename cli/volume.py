@@ -9,6 +9,7 @@ that `attach` after a crash of the machine goes on with the same attachment, and
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import json
 import os
 import shutil
@@ -570,13 +571,14 @@ def clear(installation: Installation, one: Attached) -> None:
 
 def loops_of(path: Path) -> list[str]:
     """Loop devices over a file, also one that is gone."""
-    if shutil.which("losetup") is None:
-        return []
-    done = subprocess.run(
-        ["losetup", "-l", "-n", "-O", "NAME,BACK-FILE"], capture_output=True, text=True, check=False
-    )
-    rows = [line.split(None, 1) for line in done.stdout.splitlines()]
-    return [row[0] for row in rows if len(row) == 2 and row[1].split(" ")[0] == str(path)]
+    # The kernel tells names without links. The file's own directory is a mount that may not answer.
+    name = bytes(path.parents[1].resolve().joinpath(*path.parts[-2:]))
+    found = []
+    for told in Path("/sys/block").glob("loop*/loop/backing_file"):
+        with contextlib.suppress(OSError):  # it has just gone
+            if told.read_bytes() in {name + b"\n", name + b" (deleted)\n"}:
+                found.append(f"/dev/{told.parents[1].name}")
+    return found
 
 
 def broken(directory: Path) -> bool:

@@ -14,7 +14,17 @@ from click.testing import CliRunner
 
 from cli.install import install
 from cli.main import main
-from cli.volume import Attached, alive, client_of, connect, devices_of, known, remember, shows
+from cli.volume import (
+    Attached,
+    alive,
+    client_of,
+    connect,
+    devices_of,
+    known,
+    loops_of,
+    remember,
+    shows,
+)
 from core import keyring
 from core.installation import Installation
 from core.link import FrameServer
@@ -97,3 +107,20 @@ def test_a_volume_that_was_given_anothers_name_is_not_taken_for_it(tmp_path: Pat
     finally:
         server.close()
         site.close()
+
+
+@pytest.mark.skipif(not os.access("/dev/loop-control", os.W_OK), reason="needs loop devices")
+def test_a_device_is_found_whatever_its_directory_is_called(tmp_path: Path) -> None:
+    """One that is not would be detached while it is mounted, and stay for ever."""
+    (tmp_path / "my cloud ä/mount").mkdir(parents=True)
+    (tmp_path / "link").symlink_to(tmp_path / "my cloud ä")
+    file = tmp_path / "my cloud ä/mount/volume"
+    file.write_bytes(bytes(4096))
+    device = subprocess.check_output(["losetup", "-f", "--show", file], text=True).strip()
+    try:
+        assert loops_of(file) == loops_of(tmp_path / "link/mount/volume") == [device]
+        assert loops_of(tmp_path / "my") == []
+        file.unlink()
+        assert loops_of(file) == [device]
+    finally:
+        subprocess.run(["losetup", "-d", device], check=True)
