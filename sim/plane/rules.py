@@ -55,6 +55,11 @@ MOVING: Mapping[str, str] = {
     "a machine without a server": """
         SELECT server_id || ' on ' || host FROM seen.machine
         WHERE server_id NOT IN (SELECT id FROM server)""",
+    "a disk that was given up, in a machine whose host has not heard of that": """
+        SELECT p.server_id || ' ' || p.device_id FROM seen.plugged p
+        JOIN server s ON s.id = p.server_id AND s.host = p.host
+        WHERE s.vm_state = 'active' AND p.device_id IN (SELECT id FROM seen.fenced)
+        AND p.device_id NOT IN (SELECT coalesce(attachment_id, '') FROM disk)""",
 }
 
 STUCK: Mapping[str, str] = {
