@@ -36,6 +36,13 @@ class Unknown:
 UNKNOWN = Unknown()
 
 
+def has_unknown(value: Any) -> bool:
+    """Whether a value, or anything in it, is known later."""
+    if isinstance(value, dict):
+        return any(map(has_unknown, value.values()))
+    return any(map(has_unknown, value)) if isinstance(value, list) else value is UNKNOWN
+
+
 class Scope(Protocol):
     """What functions ask about."""
 

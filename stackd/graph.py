@@ -38,7 +38,13 @@ def needs_of(
 
 ON_NETWORKS = {"Port", "FloatingIP", "Router", "RouterGateway"}  # which have an address there
 OUTWARD = {"RouterInterface", "RouterGateway", "Router"}  # that make ways between networks
-ALONG = {"FloatingIP", "FloatingIPAssociation", "ExtraRouteSet"}  # which lead over such ways
+ALONG = {
+    "FloatingIP",
+    "FloatingIPAssociation",
+    "FloatingIPPortForward",
+    "ExtraRoute",
+    "ExtraRouteSet",
+}  # which lead over such ways
 
 
 def implied(

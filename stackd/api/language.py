@@ -18,7 +18,7 @@ from stackd.api.stacks import BODY_BYTES_MAX, plainly
 from stackd.configs import time_text
 from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.functions import CONDITIONS, Function
-from stackd.kinds.kind import IN_PLACE, Kind, Property
+from stackd.kinds.kind import IN_PLACE, NOT_BUILT, Kind, Property
 from stackd.kinds.table import KINDS, check
 from stackd.languages import functions_of, parsed
 from stackd.outline import NOBODY, Room, within
@@ -170,9 +170,7 @@ class Language:
         kind = self._known(call)
         return {
             "resource_type": call.variables["type_name"],
-            "properties": {
-                name: _property(one) for name, one in (kind.words or kind.properties).items()
-            },
+            "properties": _properties(kind.words or kind.properties),
             "attributes": {name: {"description": told} for name, told in kind.attributes.items()},
             "support_status": {
                 "status": "SUPPORTED",
@@ -196,6 +194,8 @@ class Language:
         }
         parameters: dict[str, dict[str, Any]] = {}
         for key, one in (kind.words or kind.properties).items():
+            if one is NOT_BUILT:
+                continue
             parameters[key] = {
                 "type": kinds.get(one.kind, one.kind),
                 "description": one.description,
@@ -361,6 +361,10 @@ def _in_amazon_words(
     }
 
 
+def _properties(known: Mapping[str, Property]) -> dict[str, Any]:
+    return {name: _property(one) for name, one in known.items() if one is not NOT_BUILT}
+
+
 def _property(one: Property) -> dict[str, Any]:
     found: dict[str, Any] = {
         "type": KINDS_OF_VALUES.get(one.kind, one.kind),
@@ -373,4 +377,10 @@ def _property(one: Property) -> dict[str, Any]:
         found["default"] = one.default
     if one.allowed:
         found["constraints"] = [{"allowed_values": list(one.allowed)}]
+    ends = {name: end for name, end in (("min", one.least), ("max", one.most)) if end is not None}
+    if ends:
+        found["constraints"] = [{"range": ends}]
+    if one.parts:
+        parts = _properties(one.parts)
+        found["schema"] = {"*": {"type": "map", "schema": parts}} if one.kind == "list" else parts
     return found

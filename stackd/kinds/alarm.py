@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 from stackd.fault import TemplateFault
 from stackd.kinds.api import ApiKind, told
-from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
+from stackd.kinds.kind import IN_PLACE, Kind, Property, Task, not_built
 from stackd.stacks import RESUME, SUSPEND
 
 COMPARISONS = ("le", "ge", "eq", "lt", "gt", "ne")
@@ -21,6 +21,7 @@ COMMON = {
     "enabled": Property("boolean", default=True, change=IN_PLACE),
     "time_constraints": Property("list", default=[], change=IN_PLACE),
     "severity": Property(default="low", change=IN_PLACE, allowed=("low", "moderate", "critical")),
+    **not_built("alarm_queues", "ok_queues", "insufficient_data_queues"),
 }
 COMPARED = {
     "comparison_operator": Property(change=IN_PLACE, allowed=COMPARISONS),
@@ -168,4 +169,7 @@ KINDS: dict[str, Kind] = {
     "OS::Aodh::GnocchiAggregationByResourcesAlarm": ResourcesAlarm(),
     "OS::Aodh::GnocchiResourcesAlarm": ResourceAlarm(),
     "OS::Aodh::PrometheusAlarm": PrometheusAlarm(),
+    "OS::Ceilometer::GnocchiAggregationByMetricsAlarm": MetricsAlarm(),  # their older names
+    "OS::Ceilometer::GnocchiAggregationByResourcesAlarm": ResourcesAlarm(),
+    "OS::Ceilometer::GnocchiResourcesAlarm": ResourceAlarm(),
 }

@@ -14,7 +14,7 @@ from core.errors import NotFound
 from core.rows import Row
 from stackd import stacks
 from stackd.fault import TemplateFault
-from stackd.functions import UNKNOWN
+from stackd.functions import UNKNOWN, has_unknown
 from stackd.kinds.kind import IN_PLACE, REPLACE, Kind, Property, Task
 from stackd.template import nearest
 
@@ -41,6 +41,8 @@ def named(given: Mapping[str, Any]) -> dict[str, Any]:
 
 def parts(one: Any, known: Iterable[str], place: str) -> Mapping[str, Any]:
     """A map that has nothing but these keys. Raises TemplateFault."""
+    if one is UNKNOWN:
+        return {}
     if not isinstance(one, dict):
         raise TemplateFault("it must be a map", place)
     for name in one:
@@ -78,7 +80,7 @@ class Translated(Kind):
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
         """As far as they are known, right for the native type as well."""
         found = super().checked(given, place)
-        if not _has_unknown(found):
+        if not has_unknown(found):
             self._native(found)
         return found
 
@@ -95,7 +97,7 @@ class Translated(Kind):
         ]
         if not names:
             return {}
-        if _has_unknown(after):
+        if has_unknown(after):
             return dict.fromkeys(names, REPLACE)
         how = self.native.change(self._native(before), self._native(after))
         return dict.fromkeys(names, REPLACE if REPLACE in how.values() else IN_PLACE)
@@ -152,9 +154,3 @@ class Translated(Kind):
         """The attributes by Amazon's names. Pure."""
         del task, seen
         return {}
-
-
-def _has_unknown(value: Any) -> bool:
-    if isinstance(value, dict):
-        return any(map(_has_unknown, value.values()))
-    return any(map(_has_unknown, value)) if isinstance(value, list) else value is UNKNOWN

@@ -13,8 +13,9 @@ from stackd.fault import TemplateFault
 from stackd.kinds import volume
 from stackd.kinds.amazon import TAGS, Translated, made, named, parts, tags_of
 from stackd.kinds.amazon_network import SUBNET, network_of, outer_network
-from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
+from stackd.kinds.kind import IN_PLACE, Kind, Property, Task, not_built
 from stackd.kinds.network import BASE as NETWORKS
+from stackd.kinds.network import group
 from stackd.kinds.server import BASE, KeyPair, Server
 
 ROOTS = frozenset({"/dev/sda1", "/dev/xvda", "/dev/vda", "/dev/sda", "xvda", "vda", "sda1"})
@@ -63,6 +64,8 @@ class Instance(Kind):
         "UserData": Property(),
         "NovaSchedulerHints": Property("list", description="Key and Value of each"),
         "Tags": TAGS,
+        **not_built("DisableApiTermination", "KernelId", "Monitoring", "PlacementGroupName"),
+        **not_built("RamDiskId", "Tenancy"),
     }
     attributes: ClassVar = {
         "InstanceId": "",
@@ -77,6 +80,10 @@ class Instance(Kind):
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
         """Nothing in its disks and networks that would be left out."""
         found = super().checked(given, place)
+        if isinstance(several := found["NetworkInterfaces"], list):  # Heat has their ids alone
+            found["NetworkInterfaces"] = [
+                {"NetworkInterfaceId": one} if isinstance(one, str) else one for one in several
+            ]
         for name, known in (
             ("NetworkInterfaces", INTERFACE),
             ("BlockDeviceMappings", ("DeviceName", "Ebs")),
@@ -130,7 +137,7 @@ class Instance(Kind):
         port: dict[str, Any] = {"network_id": await network_of(task, subnet)}
         port |= {"fixed_ips": [address], "name": task.own_name()}
         if one.get("GroupSet"):
-            port["security_groups"] = one["GroupSet"]
+            port["security_groups"] = [await group(task, name) for name in one["GroupSet"]]
         made_ = (await task.ask("POST", f"{NETWORKS}/ports", {"port": port}))["port"]["id"]
         task.data["ports"].append(made_)
         public = one.get("AssociatePublicIpAddress")
@@ -237,7 +244,7 @@ def _interfaces(given: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     if not given["SubnetId"]:
         return []
     own = {"SubnetId": given["SubnetId"], "PrivateIpAddress": given["PrivateIpAddress"]}
-    return [{**own, "GroupSet": given["SecurityGroupIds"]}]
+    return [{**own, "GroupSet": given["SecurityGroupIds"] or given["SecurityGroups"]}]
 
 
 def _disks(given: Mapping[str, Any], image: str) -> list[dict[str, Any]]:

@@ -295,7 +295,8 @@ def rule_of(one: Mapping[str, Any], direction: str) -> dict[str, Any]:
         found["remote_ip_prefix"] = prefix
     if one.get("Description"):
         found["description"] = one["Description"]
-    if other := next((one[name] for name in OTHERS[direction] if one.get(name)), None):
+    names = (*OTHERS[direction], *OTHERS["ingress"])  # Heat has the latter for both ways
+    if other := next((one[name] for name in names if one.get(name)), None):
         found["remote_group"] = other
     return found
 
@@ -322,7 +323,9 @@ class SecurityGroup(Translated):
             ("egress", "SecurityGroupEgress"),
         ):
             for one in given[name] or ():
-                rule = rule_of(parts(one, (*RULE, *OTHERS[direction]), name), direction)
+                rule = rule_of(
+                    parts(one, (*RULE, *OTHERS["ingress"], *OTHERS[direction]), name), direction
+                )
                 if other := rule.pop("remote_group", None):
                     rule |= {"remote_mode": "remote_group_id", "remote_group_id": other}
                 rules.append(rule)
@@ -352,7 +355,7 @@ class SecurityGroupIngress(Translated):
         group = given.get("GroupId") or given.get("GroupName")
         if not group:
             raise TemplateFault("it needs a GroupId")
-        return {**rule_of(given, self.direction), "security_group": group}
+        return {"protocol": "", **rule_of(given, self.direction), "security_group": group}
 
 
 class SecurityGroupEgress(SecurityGroupIngress):
@@ -382,14 +385,14 @@ class NetworkInterface(Translated):
         "PrivateIpAddress": Property(),
         "Tags": TAGS,
     }
-    attributes: ClassVar = {"Id": "", "PrimaryPrivateIpAddress": ""}
+    attributes: ClassVar = {"Id": "", "PrimaryPrivateIpAddress": "", "PrivateIpAddress": "the same"}
 
     def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """See `Translated`. Its network is that of the subnet, which `create` looks up."""
         address = {"subnet": given["SubnetId"]}
         if given["PrivateIpAddress"]:
             address["ip_address"] = given["PrivateIpAddress"]
-        found: dict[str, Any] = {"fixed_ips": [address], **named(given)}
+        found: dict[str, Any] = {"network": "", "fixed_ips": [address], **named(given)}
         if given["GroupSet"] is not None:
             found["security_groups"] = given["GroupSet"]
         if given["Description"]:
@@ -405,7 +408,8 @@ class NetworkInterface(Translated):
 
     def told(self, task: Task, seen: Mapping[str, Any]) -> dict[str, Any]:
         """See `Translated`."""
-        return {"Id": task.id, "PrimaryPrivateIpAddress": seen["fixed_ips"][0]["ip_address"]}
+        address = seen["fixed_ips"][0]["ip_address"]
+        return {"Id": task.id, "PrimaryPrivateIpAddress": address, "PrivateIpAddress": address}
 
 
 class Eip(Kind):

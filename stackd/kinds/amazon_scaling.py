@@ -5,9 +5,10 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
+from stackd.functions import has_unknown
 from stackd.kinds.amazon import TAGS, made, parts
 from stackd.kinds.amazon_compute import Instance
-from stackd.kinds.kind import Kind, Property, Task
+from stackd.kinds.kind import Kind, Property, Task, not_built
 from stackd.kinds.scaling import AMAZON_GROUP, AutoScalingGroup, ScalingPolicy
 from stackd.wanted import MEMBERS
 
@@ -30,6 +31,7 @@ class LaunchConfiguration(Kind):
         **{name: Instance.properties[name] for name in OF_LAUNCH},
         "AssociatePublicIpAddress": Property("boolean"),
         "SecurityGroups": Property("list"),
+        **not_built("InstanceId", "KernelId", "RamDiskId"),
     }
 
     async def create(self, task: Task) -> str:
@@ -78,7 +80,19 @@ class Member(Instance):
         return True
 
 
-class Group(AutoScalingGroup):
+class Instances(AutoScalingGroup):
+    """A group of them."""
+
+    attributes: ClassVar = {"InstanceList": "their addresses, with commas between"}
+
+    async def tell(self, task: Task) -> dict[str, Any]:
+        """With their addresses."""
+        found = await super().tell(task)
+        addresses = [one.get("PublicIp", "") for one in found[MEMBERS].values()]
+        return {**found, "InstanceList": ",".join(addresses)}
+
+
+class Group(Instances):
     """AWS::AutoScaling::AutoScalingGroup."""
 
     words: ClassVar = {
@@ -90,14 +104,19 @@ class Group(AutoScalingGroup):
         "VPCZoneIdentifier": Property("list"),
         "Cooldown": Property("integer", default=0),
         "Tags": TAGS,
+        **not_built("HealthCheckGracePeriod", "HealthCheckType", "InstanceId", "LoadBalancerNames"),
     }
+    attributes: ClassVar = {**AutoScalingGroup.attributes, **Instances.attributes}
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """As a scaling group of our own."""
+        """As a scaling group of our own. Heat's tags do not say whether instances get them: they do."""
         found = self.taken(self.words, given, place)
-        for one in found["Tags"]:
-            parts(one, ("Key", "Value", "PropagateAtLaunch"), f"{place}.Tags")
-        tags = [one for one in found["Tags"] if str(one.get("PropagateAtLaunch")).lower() == "true"]
+        tags = found["Tags"]
+        if not has_unknown(tags):
+            every = [
+                parts(one, ("Key", "Value", "PropagateAtLaunch"), f"{place}.Tags") for one in tags
+            ]
+            tags = [one for one in every if str(one.get("PropagateAtLaunch")).lower() != "false"]
         member = {
             "LaunchConfigurationName": found["LaunchConfigurationName"],
             "SubnetIds": found["VPCZoneIdentifier"],
@@ -113,7 +132,7 @@ class Group(AutoScalingGroup):
         return super().checked(native, place)
 
 
-class InstanceGroup(AutoScalingGroup):
+class InstanceGroup(Instances):
     """OS::Heat::InstanceGroup: as many instances as its template says."""
 
     words: ClassVar = {
@@ -121,8 +140,8 @@ class InstanceGroup(AutoScalingGroup):
         "LaunchConfigurationName": Property(required=True),
         "Size": Property("integer", required=True),
         "Tags": TAGS,
+        **not_built("LoadBalancerNames"),
     }
-    attributes: ClassVar = {"InstanceList": "their addresses, with commas between"}
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
         """As a scaling group of our own that never scales."""
@@ -131,12 +150,6 @@ class InstanceGroup(AutoScalingGroup):
         native = dict.fromkeys(("min_size", "max_size", "desired_capacity"), found["Size"])
         native["resource"] = {"type": MEMBER, "properties": {**member, "Tags": found["Tags"]}}
         return super().checked(native, place)
-
-    async def tell(self, task: Task) -> dict[str, Any]:
-        """With their addresses."""
-        found = await super().tell(task)
-        addresses = [one.get("PublicIp", "") for one in found[MEMBERS].values()]
-        return {**found, "InstanceList": ",".join(addresses)}
 
 
 class Policy(ScalingPolicy):
@@ -147,6 +160,7 @@ class Policy(ScalingPolicy):
         "AdjustmentType": Property(required=True, allowed=tuple(ADJUSTMENTS)),
         "ScalingAdjustment": Property("number", required=True),
         "MinAdjustmentMagnitude": Property("integer"),
+        "MinAdjustmentStep": Property("integer", description="its older name"),
         "Cooldown": Property("number", default=0),
     }
     attributes: ClassVar = {"AlarmUrl": "where to ask for it"}
@@ -156,9 +170,9 @@ class Policy(ScalingPolicy):
         found = self.taken(self.words, given, place)
         native = {
             "auto_scaling_group_id": found["AutoScalingGroupName"],
-            "adjustment_type": ADJUSTMENTS[found["AdjustmentType"]],
+            "adjustment_type": ADJUSTMENTS.get(found["AdjustmentType"], found["AdjustmentType"]),
             "scaling_adjustment": found["ScalingAdjustment"],
-            "min_adjustment_step": found["MinAdjustmentMagnitude"],
+            "min_adjustment_step": found["MinAdjustmentMagnitude"] or found["MinAdjustmentStep"],
             "cooldown": found["Cooldown"],
         }
         return super().checked(native, place)

@@ -16,7 +16,7 @@ from stackd.containers import account_of, path_of
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds.amazon import Translated, parts
-from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
+from stackd.kinds.kind import IN_PLACE, Kind, Property, Task, not_built
 from stackd.stacks import CHECK
 
 META = "X-Container-Meta-"
@@ -24,6 +24,7 @@ MARK = f"{META}Stack-Resource"
 ACLS = ("X-Container-Read", "X-Container-Write")
 TOKEN = re.compile(r"[A-Za-z0-9][A-Za-z0-9-]{0,99}")  # a key of metadata
 LINE = re.compile(r"[^\x00-\x1f\x7f]*")
+SHOWN = re.compile(r"x-container-(?!meta-temp-url-key|sync-key).*")  # readers see attributes
 BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 OBJECTS_MAX = 1000  # removed in one look
 
@@ -37,11 +38,15 @@ class Container(Kind):
         "X-Container-Write": Property(change=IN_PLACE),
         "X-Container-Meta": Property("map", default={}, change=IN_PLACE),
         "PurgeOnDelete": Property("boolean", default=False, change=IN_PLACE),
+        **not_built("X-Account-Meta"),
     }
     attributes: ClassVar = {
         "DomainName": "The host of the container.",
         "RootURL": "The address of the container.",
         "WebsiteURL": "The address of the container.",
+        "ObjectCount": "How many objects it had when its stack was last changed.",
+        "BytesUsed": "How large they were.",
+        "HeadContainer": "Its headers then.",
     }
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
@@ -117,7 +122,16 @@ class Container(Kind):
         """Where clients find it."""
         url = task.service.containers.url
         root = f"{url}/v1/{account_of(task.stack)}/{path_of(task.id)}"
-        return {"DomainName": urlsplit(url).hostname, "RootURL": root, "WebsiteURL": root}
+        head = (await _ask(task, "HEAD")).headers
+        own = {name: one for name, one in head.items() if SHOWN.fullmatch(name)}
+        return {
+            "DomainName": urlsplit(url).hostname,
+            "RootURL": root,
+            "WebsiteURL": root,
+            "ObjectCount": own.get("x-container-object-count"),
+            "BytesUsed": own.get("x-container-bytes-used"),
+            "HeadContainer": own,
+        }
 
 
 async def _ask(task: Task, method: str, query: str = "", **more: Any) -> Reply:
@@ -168,8 +182,12 @@ class Bucket(Translated):
         "BucketName": Property(),
         "AccessControl": Property(allowed=("Private",), change=IN_PLACE),
         **{name: Property("map", change=IN_PLACE) for name in SO_ANYWAY},
+        **not_built("Tags", "WebsiteConfiguration"),
     }
-    attributes: ClassVar = {"Arn": "The name that policies use."}
+    attributes: ClassVar = {
+        "Arn": "The name that policies use.",
+        "DomainName": "The host of the bucket.",
+    }
 
     def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """Its name; the rest is so anyway."""
@@ -186,8 +204,7 @@ class Bucket(Translated):
 
     def told(self, task: Task, seen: Mapping[str, Any]) -> dict[str, Any]:
         """See the base."""
-        del seen
-        return {"Arn": f"arn:aws:s3:::{task.id}"}
+        return {"Arn": f"arn:aws:s3:::{task.id}", "DomainName": seen["DomainName"]}
 
 
 KINDS: Mapping[str, Kind] = {"AWS::S3::Bucket": Bucket(), "OS::Swift::Container": Container()}

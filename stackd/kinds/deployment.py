@@ -15,7 +15,6 @@ from core.database import Connection
 from core.errors import NotFound, Refused
 from core.rows import Row
 from stackd import configs, deployments, stacks
-from stackd.fault import TemplateFault
 from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
 from stackd.kinds.nested import ResourceGroup
 from stackd.kinds.waiting import Handle
@@ -34,7 +33,9 @@ class Deployment(Handle):
         "config": Property(change=IN_PLACE),
         "server": Property(required=True),
         "input_values": Property("map", default={}, change=IN_PLACE),
-        "actions": Property("list", default=[stacks.CREATE, stacks.UPDATE], change=IN_PLACE),
+        "actions": Property(
+            "list", default=[stacks.CREATE, stacks.UPDATE], change=IN_PLACE, allowed=ACTIONS
+        ),
         "name": Property(change=IN_PLACE),
         "signal_transport": Property(default=TRANSPORTS[0], allowed=TRANSPORTS),
     }
@@ -43,15 +44,6 @@ class Deployment(Handle):
         deployments.STDERR: "what went wrong",
         deployments.STATUS_CODE: "how it has ended",
     }
-
-    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """Actions that there are."""
-        found = super().checked(given, place)
-        for one in found["actions"] if isinstance(found["actions"], list) else ():
-            if one not in ACTIONS:
-                text = f'"{one}" is none of {", ".join(ACTIONS)}'
-                raise TemplateFault(text, f"{place}.actions")
-        return found
 
     async def create(self, task: Task) -> str:
         """For the agent's next look."""

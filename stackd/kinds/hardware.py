@@ -34,7 +34,9 @@ class Flavor(ApiKind):
         "rxtx_factor": Property("number", default=1.0),
         "extra_specs": Property("map", default={}, change=IN_PLACE),
         "is_public": Property("boolean", default=True),
-        "tenants": Property("list", default=[], description="projects that have it"),
+        "tenants": Property(
+            "list", default=[], change=IN_PLACE, description="projects that have it"
+        ),
     }
 
     async def create(self, task: Task) -> str:
@@ -42,17 +44,27 @@ class Flavor(ApiKind):
         made = await super().create(task)
         given = task.properties
         await self.specify(task, f"{self.path}/{made}/os-extra_specs", given["extra_specs"])
-        own = [] if given["is_public"] else [task.stack["project_id"]]
-        for name in given["tenants"] or own:
-            project = await task.find(PROJECTS, "projects", name, as_admin=True)
-            body = {"addTenantAccess": {"tenant": project}}
-            await self.ask(task, "POST", f"{self.path}/{made}/action", body)
+        await self._give(task, made)
         return made
 
+    async def _give(self, task: Task, flavor_id: str) -> None:
+        """These projects have it, and of those that it was given to before no other."""
+        own = [] if task.properties["is_public"] else [task.stack["project_id"]]
+        names = task.properties["tenants"] or own
+        now = {await task.find(PROJECTS, "projects", one, as_admin=True) for one in names}
+        before = set(task.data.get("projects", ()))
+        for verb, several in (("add", now - before), ("remove", before - now)):
+            for project in sorted(several):
+                body = {f"{verb}TenantAccess": {"tenant": project}}
+                await self.ask(task, "POST", f"{self.path}/{flavor_id}/action", body)
+        task.data["projects"] = sorted(now)
+
     async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
-        """What it asks of hosts can change, and nothing else."""
+        """What it asks of hosts can change, and who has it."""
         path = f"{self.path}/{task.id}/os-extra_specs"
-        await self.specify(task, path, changed["extra_specs"] or {})
+        await self.specify(task, path, task.properties["extra_specs"])
+        if "tenants" in changed:
+            await self._give(task, task.id)
 
 
 class HostAggregate(ApiKind):

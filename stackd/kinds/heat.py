@@ -11,8 +11,9 @@ from core.errors import NotFound, Refused
 from core.rows import Row
 from stackd import configs, deployments, guest_text
 from stackd.fault import TemplateFault
-from stackd.functions import UNKNOWN
-from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
+from stackd.functions import has_unknown
+from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Kind, Property, Task, not_built, texts
+from stackd.parameters import TYPES, converted
 from stackd.template import section
 
 CLASSES = {
@@ -26,6 +27,19 @@ CLASSES = {
 }
 LENGTH_MAX = 512
 WAIT_S_MAX = 3600.0
+LEAST = Property("integer", least=1, most=LENGTH_MAX)
+NAMED = {
+    "name": NEEDED_TEXT,
+    "description": Property(),
+    "type": Property(allowed=("String", "Number", "CommaDelimitedList", "Json", "Boolean")),
+}
+INPUT = {**NAMED, "default": Property("any"), **not_built("replace_on_change")}
+OUTPUT = {**NAMED, "error_output": Property("boolean")}
+PART = {
+    **texts("filename", "subtype"),
+    "config": NEEDED_TEXT,
+    "type": Property(allowed=("text", "multipart")),
+}
 
 
 class Nothing(Kind):
@@ -38,9 +52,11 @@ class RandomString(Kind):
     """OS::Heat::RandomString."""
 
     properties: ClassVar = {
-        "length": Property("integer", default=32),
-        "character_classes": Property("list"),
-        "character_sequences": Property("list"),
+        "length": Property("integer", default=32, least=1, most=LENGTH_MAX),
+        "character_classes": Property(
+            "list", parts={"class": Property(allowed=tuple(CLASSES)), "min": LEAST}
+        ),
+        "character_sequences": Property("list", parts={"sequence": NEEDED_TEXT, "min": LEAST}),
         "sequence": Property(allowed=tuple(CLASSES)),
         "salt": Property(),
     }
@@ -50,8 +66,6 @@ class RandomString(Kind):
         """As many characters as it asks for, of each class at least so many."""
         given = task.properties
         size = given["length"]
-        if not 1 <= size <= LENGTH_MAX:
-            raise Refused("Refused", f"length must be 1 to {LENGTH_MAX}")
         asked = [
             (CLASSES[one.get("class", "lettersdigits")], int(one.get("min", 1)))
             for one in given["character_classes"] or ()
@@ -92,15 +106,16 @@ class Value(Kind):
 
     properties: ClassVar = {
         "value": Property("any", required=True, change=IN_PLACE),
-        "type": Property(allowed=("string", "number", "comma_delimited_list", "json", "boolean")),
+        "type": Property(allowed=TYPES, change=IN_PLACE),
     }
     attributes: ClassVar = {"value": "what it was given"}
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """A value of any type."""
-        if given.get("value") is None:
-            raise TemplateFault("Property value not assigned", place)
-        return {"value": given["value"], "type": given.get("type")}
+        """A value of any type, or in the one that it names."""
+        found = super().checked(given, place)
+        if found["type"] and not has_unknown(found):
+            found["value"] = converted(found, found["value"], f"{place}.value")
+        return found
 
     async def tell(self, task: Task) -> dict[str, Any]:
         """What it was given."""
@@ -114,8 +129,8 @@ class SoftwareConfig(Kind):
         "group": Property(default="Heat::Ungrouped"),
         "config": Property(default=""),
         "options": Property("map", default={}),
-        "inputs": Property("list", default=[]),
-        "outputs": Property("list", default=[]),
+        "inputs": Property("list", default=[], parts=INPUT),
+        "outputs": Property("list", default=[], parts=OUTPUT),
     }
     attributes: ClassVar = {"config": "the text"}
     structured: ClassVar[bool] = False
@@ -181,7 +196,7 @@ class SoftwareComponent(SoftwareConfig):
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
         """One for each action at most, with its tool."""
         found = super().checked(given, place)
-        if UNKNOWN in (found["configs"], *found["configs"]):
+        if has_unknown(found["configs"]):
             return found
         usual = {"actions": ["CREATE", "UPDATE"], "config": ""}
         several = [usual | section(one, f"{place}.configs") for one in found["configs"]]
@@ -216,7 +231,7 @@ class MultipartMime(SoftwareConfig):
     """OS::Heat::MultipartMime: several texts for cloud-init in one."""
 
     properties: ClassVar = {
-        "parts": Property("list", default=[]),
+        "parts": Property("list", default=[], parts=PART),
         "group": Property(default="Heat::Ungrouped"),
     }
 
@@ -288,10 +303,15 @@ class Delay(Waiting):
     """OS::Heat::Delay: what depends on it waits, each of many for another while."""
 
     properties: ClassVar = {
-        "min_wait": Property("number", default=0, change=IN_PLACE, description="seconds"),
-        "max_jitter": Property("number", default=0, change=IN_PLACE),
-        "jitter_multiplier": Property("number", default=1, change=IN_PLACE),
-        "actions": Property("list", default=["CREATE"], change=IN_PLACE),
+        "min_wait": Property("number", default=0, change=IN_PLACE, least=0, description="seconds"),
+        "max_jitter": Property("number", default=0, least=0, change=IN_PLACE),
+        "jitter_multiplier": Property("number", default=1, change=IN_PLACE, least=0),
+        "actions": Property(
+            "list",
+            default=["CREATE"],
+            change=IN_PLACE,
+            allowed=("CREATE", "DELETE", "SUSPEND", "RESUME"),
+        ),
     }
 
     def wait_s(self, task: Task, action: str) -> float:
@@ -318,6 +338,7 @@ class TestResource(Waiting):
         "entity_name": Property(default="", change=IN_PLACE),
         "constraint_prop_secs": Property("number", default=0, change=IN_PLACE),
         "attributes": Property("map", default={}, change=IN_PLACE),
+        **not_built("attr_wait_secs"),
     }
     attributes: ClassVar = {"output": "its value"}
 

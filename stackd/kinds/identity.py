@@ -75,7 +75,9 @@ class Project(IdentityKind):
         "parent": Property(),
         "tags": Property("list", default=[], change=IN_PLACE),
     }
-    attributes: ClassVar = told("name", "domain_id", "parent_id", "enabled_flag", "is_domain")
+    attributes: ClassVar = told(
+        "name", "domain_id", "parent_id", "enabled", "enabled_flag", "is_domain"
+    )
 
 
 class Role(IdentityKind):
@@ -213,7 +215,7 @@ class User(Holder):
         "roles": ROLES,
     }
     attributes: ClassVar = told(
-        "name", "domain_id", "default_project_id", "enabled_flag", "password_expires_at"
+        "name", "domain_id", "default_project_id", "enabled", "enabled_flag", "password_expires_at"
     )
 
 

@@ -20,7 +20,7 @@ from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.rows import Row
 from stackd import rights
 from stackd.fault import TemplateFault
-from stackd.functions import UNKNOWN
+from stackd.functions import UNKNOWN, has_unknown
 from stackd.service import Service
 from stackd.template import nearest
 
@@ -32,7 +32,10 @@ class NeedsAdmin(Refused):
 
 
 class Property(msgspec.Struct, frozen=True):
-    """What a property may be, and what its change does to the resource. `kind` is text, number, integer, boolean, list or map."""
+    """What a property may be, and what its change does to the resource. `kind` is text, number, integer, boolean, list or map.
+
+    Of a list `allowed` and `parts` say what its items may be; `least` and `most` bound a number.
+    """
 
     kind: str = "text"
     required: bool = False
@@ -40,6 +43,23 @@ class Property(msgspec.Struct, frozen=True):
     change: str = REPLACE
     allowed: tuple[Any, ...] = ()
     description: str = ""
+    parts: Mapping[str, Property] | None = None
+    least: float | None = None
+    most: float | None = None
+
+
+NOT_BUILT = Property("none")  # Heat has it, and no service here could do what it says
+ANY_TEXT, NEEDED_TEXT = Property(), Property(required=True)
+
+
+def texts(*names: str) -> dict[str, Property]:
+    """Parts that are texts, and may be missing."""
+    return dict.fromkeys(names, ANY_TEXT)
+
+
+def not_built(*names: str) -> dict[str, Property]:
+    """Properties that are refused by their names, unless they say nothing."""
+    return dict.fromkeys(names, NOT_BUILT)
 
 
 ID = re.compile(r"default|[0-9a-f]{32}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
@@ -164,18 +184,11 @@ class Kind:
         self, known: Mapping[str, Property], given: Mapping[str, Any], place: str
     ) -> dict[str, Any]:
         """The same for any table of properties."""
-        for name in given:
-            if name not in known and not self.any_property:
-                raise TemplateFault(f"Unknown Property {name}{nearest(name, known)}", place)
-        found = dict(given) if self.any_property else {}
-        for name, one in known.items():
-            value = given.get(name)
-            if value is None:
-                if one.required:
-                    raise TemplateFault(f"Property {name} not assigned", place)
-                value = one.default
-            found[name] = value if value is None else fitted(one, value, f"{place}.{name}")
-        return found
+        if self.any_property:
+            return dict(given)
+        usual = {name: one.default for name, one in known.items() if one is not NOT_BUILT}
+        found = _parts(known, given, place)
+        return usual | {name: one for name, one in found.items() if one is not None}
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
         """What each property that is other than it was does: in place, or the resource is replaced. Pure: a preview and an update ask the same."""
@@ -264,13 +277,34 @@ class Kind:
 
 def fitted(one: Property, value: Any, place: str) -> Any:
     """A value in a property's type. Raises TemplateFault."""
-    if value is UNKNOWN:
-        return value
+    if value is UNKNOWN or (one.kind == "text" and has_unknown(value)):
+        return UNKNOWN
     found = _converted(one.kind, value)
     if found is None:
         raise TemplateFault(f"Value '{value!r:.80}' is not {WORDS[one.kind]}", place)
+    if one.kind == "list" and (one.allowed or one.parts):
+        item = Property("map" if one.parts else "text", allowed=one.allowed, parts=one.parts)
+        return [fitted(item, part, f"{place}[{at}]") for at, part in enumerate(found)]
     if one.allowed and found not in one.allowed:
         raise TemplateFault(f'"{found}" is not an allowed value {list(one.allowed)}', place)
+    if (one.least is not None and found < one.least) or (one.most is not None and found > one.most):
+        raise TemplateFault(f"{found} is out of range (min: {one.least}, max: {one.most})", place)
+    return _parts(one.parts, found, place) if one.parts else found
+
+
+def _parts(known: Mapping[str, Property], given: Mapping[str, Any], place: str) -> dict[str, Any]:
+    """What is given of some properties, each in its own type. Raises TemplateFault."""
+    found = {}
+    for name, value in given.items():
+        if name not in known:
+            raise TemplateFault(f"Unknown Property {name}{nearest(str(name), known)}", place)
+        if known[name] is not NOT_BUILT:
+            found[name] = None if value is None else fitted(known[name], value, f"{place}.{name}")
+        elif value:
+            raise TemplateFault(f"{name} is not built", place, kind="NotSupported")
+    for name, one in known.items():
+        if one.required and found.get(name) is None:
+            raise TemplateFault(f"Property {name} not assigned", place)
     return found
 
 
@@ -292,7 +326,7 @@ def _converted(kind: str, value: Any) -> Any:
             return str(value)
         case "integer" | "number":
             if isinstance(value, (int, float)) and not isinstance(value, bool):
-                return value
+                return int(value) if kind == "integer" else value
             try:
                 found = int(str(value)) if kind == "integer" else float(str(value))
                 return found if math.isfinite(found) else None
@@ -303,6 +337,8 @@ def _converted(kind: str, value: Any) -> Any:
             return told in {"true", "1", "yes", "on"} if told in BOOLEANS else None
         case "list":
             return value if isinstance(value, list) else None
+        case "any":
+            return value
     return value if isinstance(value, dict) else None
 
 

@@ -18,7 +18,7 @@ from stackd import handover, rights, stacks
 from stackd.environment import Environment
 from stackd.fault import TemplateFault
 from stackd.functions import RESULT_CHARS_MAX, UNKNOWN, attributes_in, weight
-from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
+from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Kind, Property, Task
 from stackd.languages import parsed
 from stackd.template import GUESS, VERSION, VERSIONS, loaded, section
 from stackd.wanted import FAILURES, MEMBERS, REFERENCE, Design, Wanted, secrets_of
@@ -26,6 +26,7 @@ from stackd.wanted import FAILURES, MEMBERS, REFERENCE, Design, Wanted, secrets_
 GROUP_MAX = 1000
 SOURCES = "OS::sources"  # a property of ours: by what files and environment are known
 POLICY = "OS::update_policy"  # another: how many members of a group are made or changed at a time
+MEMBER = {"type": NEEDED_TEXT, "properties": Property("map"), "metadata": Property("map")}
 ROLLING, BATCH = "rolling_update", "batch_create"
 
 
@@ -169,7 +170,8 @@ class Nested(Kind):
         async with task.service.database.read() as db:
             held = await stacks.resources_of(db, inner["id"])
         outputs = await task.service.env.offload(lambda: stacks.outputs(inner, held))
-        told = {**outputs.values, "outputs": outputs.values, "OS::stack_id": inner["id"]}
+        told = {**outputs.values, "outputs": outputs.values}
+        told = {"stack_name": inner["name"], "OS::stack_id": inner["id"], **told}
         if asked := _asked(task):
             told[MEMBERS] = {row["name"]: _told(row) for row in held if row["name"] in asked}
         return {**told, FAILURES: outputs.failures} if outputs.failures else told
@@ -198,6 +200,7 @@ class Stack(Nested):
         "timeout": Property("integer", change=IN_PLACE),
         "context": Property("map", default={}, description="region_name: this cloud's own"),
     }
+    attributes: ClassVar = {"stack_name": "", "outputs": "all of them"}
 
     def check(self, properties: Mapping[str, Any], region: str) -> None:
         """It is made here, of a template that can be. Raises TemplateFault, in Heat's own words."""
@@ -259,10 +262,12 @@ class ResourceGroup(Nested):
     """OS::Heat::ResourceGroup: as many of one kind as `count` says, named by their numbers."""
 
     properties: ClassVar = {
-        "count": Property("integer", default=1, change=IN_PLACE),
+        "count": Property("integer", default=1, least=0, change=IN_PLACE),
         "index_var": Property(default="%index%", change=IN_PLACE),
-        "resource_def": Property("map", required=True, change=IN_PLACE),
-        "removal_policies": Property("list", default=[], change=IN_PLACE),
+        "resource_def": Property("map", required=True, change=IN_PLACE, parts=MEMBER),
+        "removal_policies": Property(
+            "list", default=[], change=IN_PLACE, parts={"resource_list": Property("list")}
+        ),
         "removal_policies_mode": Property(
             default="append", allowed=("append", "update"), change=IN_PLACE
         ),

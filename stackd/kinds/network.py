@@ -5,14 +5,39 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
+from stackd.fault import TemplateFault
 from stackd.kinds.api import ApiKind, told
-from stackd.kinds.kind import IN_PLACE, Property, Task
+from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, REPLACE, Property, Task, not_built, texts
 
 BASE = "/network/v2.0"
 TEXT, FLAG = Property(change=IN_PLACE), Property("boolean", change=IN_PLACE)
 NUMBER = Property("integer", change=IN_PLACE)
 LIST, MAP = Property("list", change=IN_PLACE), Property("map", change=IN_PLACE)
+ALWAYS = "REPLACE_ALWAYS"
 MORE = {"value_specs": MAP, "tags": LIST}
+ZONED = {"tenant_id": Property(), "availability_zone_hints": Property("list")}
+ROUTE = dict.fromkeys(("destination", "nexthop"), NEEDED_TEXT)
+IPV6_MODE = Property(allowed=("dhcpv6-stateful", "dhcpv6-stateless", "slaac"))
+PORT_NUMBER = Property("integer", least=0, most=65_535)
+RULE = {
+    **texts("description", "protocol", "remote_ip_prefix"),
+    "direction": Property(default="ingress", allowed=("ingress", "egress")),
+    "ethertype": Property(default="IPv4", allowed=("IPv4", "IPv6")),
+    "port_range_min": PORT_NUMBER,
+    "port_range_max": PORT_NUMBER,
+}
+OF_PORT = {  # what a server's own ports have as well
+    "value_specs": MAP,
+    "no_fixed_ips": FLAG,
+    "allowed_address_pairs": Property(
+        "list", change=IN_PLACE, parts={**texts("mac_address"), "ip_address": NEEDED_TEXT}
+    ),
+    "mac_address": TEXT,
+    "admin_state_up": Property("boolean", default=True, change=IN_PLACE),
+    "port_security_enabled": FLAG,
+    "binding:vnic_type": TEXT,
+    **not_built("qos_policy", "propagate_uplink_status"),
+}
 
 
 class NetworkKind(ApiKind):
@@ -25,6 +50,23 @@ class NetworkKind(ApiKind):
         **dict.fromkeys(("allocation_pools", "allowed_address_pairs", "host_routes"), ()),
         "external_gateway_info": {},
     }
+
+    needed: ClassVar[tuple[tuple[str, ...], ...]] = ()  # of each of these it has one property
+
+    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
+        """What has several names is said by one of them."""
+        found = super().checked(given, place)
+        for names in self.needed:
+            said = [name for name in names if found[name] is not None]
+            if not said:
+                raise TemplateFault(f"Property {' or '.join(names)} not assigned", place)
+            if len([name for name in said if found[name]]) > 1:
+                raise TemplateFault(f"Cannot define {' and '.join(said)} at the same time", place)
+        return found
+
+    async def ask(self, task: Task, method: str, target: str, body: Any = None) -> Any:
+        """What it has made for another project is an administrator's."""
+        return await task.ask(method, target, body, as_admin=self.for_admins or _is_lent(task))
 
     async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
         """With whatever else its user wants to say to that API."""
@@ -62,6 +104,17 @@ class NetworkKind(ApiKind):
         """The id of a subnet by id or name."""
         return await task.find(f"{BASE}/subnets", "subnets", name)
 
+    async def address(self, task: Task, one: Mapping[str, Any]) -> dict[str, Any]:
+        """A fixed address, with its subnet by id."""
+        wanted = {"ip_address": one["ip_address"]} if one.get("ip_address") else {}
+        if subnet := one.get("subnet") or one.get("subnet_id"):
+            wanted["subnet_id"] = await self.subnet(task, subnet)
+        return wanted
+
+
+def _is_lent(task: Task) -> bool:
+    return task.properties.get("tenant_id") not in {None, "", task.stack["project_id"]}
+
 
 class SharedKind(NetworkKind):
     """What all projects may see. That, and a place outside, is for administrators to say."""
@@ -70,7 +123,7 @@ class SharedKind(NetworkKind):
         """See the base."""
         given = (body or {}).get(self.singular, {})
         known = {"shared", "is_default"} & given.keys()
-        as_admin = self.for_admins or any(":" in name for name in given)
+        as_admin = self.for_admins or _is_lent(task) or any(":" in name for name in given)
         as_admin = as_admin or bool(known if method == self.method else any(map(given.get, known)))
         return await task.ask(method, target, body, as_admin=as_admin)
 
@@ -81,9 +134,12 @@ class Net(SharedKind):
     path, singular = f"{BASE}/networks", "network"
     attributes: ClassVar = told(
         "admin_state_up",
+        "l2_adjacency",
         "mtu",
         "name",
         "port_security_enabled",
+        "qos_policy_id",
+        "segments",
         "shared",
         "status",
         "subnets",
@@ -96,6 +152,8 @@ class Net(SharedKind):
         "shared": Property("boolean", default=False, change=IN_PLACE),
         "port_security_enabled": FLAG,
         "dns_domain": TEXT,
+        **ZONED,
+        **not_built("dhcp_agent_ids", "qos_policy"),
     }
 
 
@@ -125,6 +183,7 @@ class Subnet(NetworkKind):
     """OS::Neutron::Subnet."""
 
     path, singular = f"{BASE}/subnets", "subnet"
+    needed = (("network", "network_id"),)
     attributes: ClassVar = told(
         "allocation_pools",
         "cidr",
@@ -142,17 +201,21 @@ class Subnet(NetworkKind):
         "network": Property(),
         "network_id": Property(),
         "subnetpool": Property(),
-        "prefixlen": Property("integer"),
+        "prefixlen": Property("integer", least=0),
         "cidr": Property(),
         "name": TEXT,
         "gateway_ip": TEXT,
         "enable_dhcp": Property("boolean", default=True, change=IN_PLACE),
         "dns_nameservers": Property("list", default=[], change=IN_PLACE),
-        "allocation_pools": LIST,
-        "host_routes": LIST,
+        "allocation_pools": Property(
+            "list", change=IN_PLACE, parts=dict.fromkeys(("start", "end"), NEEDED_TEXT)
+        ),
+        "host_routes": Property("list", change=IN_PLACE, parts=ROUTE),
         "ip_version": Property("integer", default=4, allowed=(4, 6)),
-        "ipv6_ra_mode": Property(),
-        "ipv6_address_mode": Property(),
+        "ipv6_ra_mode": IPV6_MODE,
+        "ipv6_address_mode": IPV6_MODE,
+        "tenant_id": Property(),
+        **not_built("segment"),
     }
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
@@ -192,6 +255,8 @@ class SubnetPool(SharedKind):
         "max_prefixlen": NUMBER,
         "min_prefixlen": NUMBER,
         "shared": Property("boolean"),
+        "tenant_id": Property(),
+        **not_built("address_scope"),
     }
 
 
@@ -200,6 +265,7 @@ class Port(NetworkKind):
 
     path, singular = f"{BASE}/ports", "port"
     left_out: ClassVar = frozenset({*MORE, "no_fixed_ips", "replacement_policy"})
+    needed = (("network", "network_id"),)
     attributes: ClassVar = told(
         "admin_state_up",
         "allowed_address_pairs",
@@ -209,8 +275,11 @@ class Port(NetworkKind):
         "fixed_ips",
         "mac_address",
         "name",
+        "network",
         "network_id",
         "port_security_enabled",
+        "propagate_uplink_status",
+        "qos_policy_id",
         "security_groups",
         "status",
         "subnets",
@@ -221,19 +290,21 @@ class Port(NetworkKind):
         "network": Property(),
         "network_id": Property(),
         "name": TEXT,
-        "fixed_ips": LIST,
-        "no_fixed_ips": Property("boolean"),
-        "replacement_policy": Property(default="AUTO", allowed=("AUTO",), change=IN_PLACE),
+        **OF_PORT,
+        "fixed_ips": Property(
+            "list", change=IN_PLACE, parts=texts("subnet", "subnet_id", "ip_address")
+        ),
+        "replacement_policy": Property(default="AUTO", allowed=("AUTO", ALWAYS), change=IN_PLACE),
         "security_groups": LIST,
-        "allowed_address_pairs": LIST,
-        "mac_address": TEXT,
-        "admin_state_up": Property("boolean", default=True, change=IN_PLACE),
-        "port_security_enabled": FLAG,
         "device_id": TEXT,
         "device_owner": TEXT,
-        "binding:vnic_type": TEXT,
         "dns_name": TEXT,
     }
+
+    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+        """With each update another one, if its template says so."""
+        is_new = after["replacement_policy"] == ALWAYS
+        return super().change(before, after) | ({"replacement_policy": REPLACE} if is_new else {})
 
     async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Networks, subnets and groups by name as well."""
@@ -243,28 +314,31 @@ class Port(NetworkKind):
         if properties.get("no_fixed_ips"):
             found["fixed_ips"] = []
         if "fixed_ips" in found:
-            found["fixed_ips"] = [await self._address(task, one) for one in found["fixed_ips"]]
+            found["fixed_ips"] = [await self.address(task, one) for one in found["fixed_ips"]]
         if "security_groups" in found:
             found["security_groups"] = [await group(task, one) for one in found["security_groups"]]
         return found
 
-    async def _address(self, task: Task, one: Mapping[str, Any]) -> dict[str, Any]:
-        wanted = {"ip_address": one["ip_address"]} if one.get("ip_address") else {}
-        if subnet := one.get("subnet") or one.get("subnet_id"):
-            wanted["subnet_id"] = await self.subnet(task, subnet)
-        return wanted
-
     async def tell(self, task: Task) -> dict[str, Any]:
-        """With all that is known of its subnets."""
+        """With all that is known of its network and subnets."""
         found = await super().tell(task)
         names = [one["subnet_id"] for one in found["fixed_ips"]]
         subnets = [await task.ask("GET", f"{BASE}/subnets/{name}") for name in names]
-        return {**found, "subnets": [one["subnet"] for one in subnets]}
+        network = (await task.ask("GET", f"{BASE}/networks/{found['network_id']}"))["network"]
+        return {**found, "network": network, "subnets": [one["subnet"] for one in subnets]}
 
     async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
         """A port's server may own it by now: what it has is left alone. Without groups of its template it has the project's default one."""
         if "security_groups" in changed and changed["security_groups"] is None:
             changed = {**changed, "security_groups": ["default"]}
+        if (
+            "no_fixed_ips" in changed
+            and not changed["no_fixed_ips"]
+            and task.row["properties"].get("no_fixed_ips")
+        ):
+            network = (await self.tell(task))["network"]
+            usual = [{"subnet": one} for one in network["subnets"][:1]]
+            changed = {**changed, "fixed_ips": task.properties["fixed_ips"] or usual}
         await super().update(
             task, {name: one for name, one in changed.items() if name != "device_id"}
         )
@@ -283,7 +357,17 @@ class SecurityGroup(NetworkKind):
     properties: ClassVar = {
         "name": TEXT,
         "description": TEXT,
-        "rules": Property("list", default=[], change=IN_PLACE),
+        "rules": Property(
+            "list",
+            default=[],
+            change=IN_PLACE,
+            parts={
+                **RULE,
+                **texts("remote_group_id"),
+                "remote_mode": Property(allowed=("remote_ip_prefix", "remote_group_id")),
+            },
+        ),
+        "stateful": FLAG,
     }
 
     async def create(self, task: Task) -> str:
@@ -327,19 +411,15 @@ class SecurityGroupRule(NetworkKind):
     path, singular = f"{BASE}/security-group-rules", "security_group_rule"
     properties: ClassVar = {
         "security_group": Property(required=True),
-        "description": Property(),
-        "direction": Property(default="ingress", allowed=("ingress", "egress")),
-        "ethertype": Property(default="IPv4", allowed=("IPv4", "IPv6")),
-        "port_range_min": Property("integer"),
-        "port_range_max": Property("integer"),
-        "protocol": Property(),
+        **RULE,
+        "protocol": Property(default="tcp", description="empty: all of them"),
         "remote_group": Property(),
-        "remote_ip_prefix": Property(),
     }
 
     async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Groups by name as well."""
         found = await super().body(task, properties)
+        found["protocol"] = found.get("protocol") or None
         found["security_group_id"] = await group(task, found.pop("security_group"))
         if other := found.pop("remote_group", None):
             found["remote_group_id"] = await group(task, other)

@@ -10,12 +10,12 @@ from core.errors import NotFound
 from stackd.fault import TemplateFault
 from stackd.kinds.api import ApiKind
 from stackd.kinds.identity import PROJECTS
-from stackd.kinds.kind import IN_PLACE, Property, Task
+from stackd.kinds.kind import IN_PLACE, Property, Task, not_built
 
 
 def limits(*names: str) -> dict[str, Property]:
     """A project, and what it may have."""
-    limit = Property("integer", change=IN_PLACE, description="-1: as much as there is")
+    limit = Property("integer", change=IN_PLACE, least=-1, description="-1: as much as there is")
     return {"project": Property(required=True), **dict.fromkeys(names, limit)}
 
 
@@ -64,6 +64,9 @@ class ServerQuota(Quota):
     properties: ClassVar = limits(
         *("cores", "instances", "key_pairs", "metadata_items", "ram"),
         *("server_groups", "server_group_members"),
+    ) | not_built(
+        *("fixed_ips", "floating_ips", "security_groups", "security_group_rules"),
+        *("injected_files", "injected_file_content_bytes", "injected_file_path_bytes"),
     )
 
 
@@ -83,7 +86,7 @@ class NetworkQuota(Quota):
     properties: ClassVar = limits(
         *("floatingip", "network", "port", "router", "security_group", "security_group_rule"),
         *("subnet", "subnetpool"),
-    )
+    ) | not_built("rbac_policy")
 
 
 KINDS = {

@@ -4,11 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Any, ClassVar
+from urllib.parse import quote
 
 from core.errors import NotFound
+from stackd.kinds.amazon_network import outer_network
 from stackd.kinds.api import told
-from stackd.kinds.kind import IN_PLACE, Property, Task
-from stackd.kinds.network import BASE, MAP, MORE, TEXT, NetworkKind
+from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Property, Task, not_built, texts
+from stackd.kinds.network import BASE, MORE, NUMBER, ROUTE, TEXT, ZONED, NetworkKind
+
+GATEWAY = {
+    **texts("network", "network_id"),
+    "enable_snat": Property("boolean"),
+    "external_fixed_ips": Property("list", parts=texts("ip_address", "subnet", "subnet_id")),
+}
 
 
 class Router(NetworkKind):
@@ -21,19 +29,25 @@ class Router(NetworkKind):
     properties: ClassVar = {
         **MORE,
         "name": TEXT,
-        "external_gateway_info": MAP,
+        "external_gateway_info": Property("map", change=IN_PLACE, parts=GATEWAY),
+        **ZONED,
+        **not_built("l3_agent_id", "l3_agent_ids"),
         "admin_state_up": Property("boolean", default=True, change=IN_PLACE),
         "distributed": Property("boolean"),
         "ha": Property("boolean"),
     }
 
     async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """Its outer network by name as well."""
+        """Its outer network and subnets by name as well."""
         found = await super().body(task, properties)
         gateway = dict(found.get("external_gateway_info") or {})
         if network := gateway.pop("network", None) or gateway.pop("network_id", None):
             gateway["network_id"] = await self.network(task, network)
-            found["external_gateway_info"] = gateway
+            if addresses := gateway.get("external_fixed_ips"):
+                gateway["external_fixed_ips"] = [await self.address(task, one) for one in addresses]
+            found["external_gateway_info"] = {
+                name: one for name, one in gateway.items() if one not in (None, [])
+            }
         return found
 
 
@@ -41,6 +55,7 @@ class RouterInterface(NetworkKind):
     """OS::Neutron::RouterInterface: no thing of its own, but a change of a router."""
 
     path, singular = f"{BASE}/routers", "router"
+    needed = (("router", "router_id"), ("subnet", "subnet_id", "port", "port_id"))
     properties: ClassVar = {
         "router": Property(),
         "router_id": Property(),
@@ -102,7 +117,7 @@ class ExtraRouteSet(NetworkKind):
     path, singular = f"{BASE}/routers", "router"
     properties: ClassVar = {
         "router": Property(required=True),
-        "routes": Property("list", default=[], change=IN_PLACE, description="destination, nexthop"),
+        "routes": Property("list", default=[], change=IN_PLACE, parts=ROUTE),
     }
 
     async def _tell(self, task: Task, verb: str, routes: list[Any]) -> None:
@@ -147,10 +162,22 @@ class ExtraRouteSet(NetworkKind):
         return True
 
 
+class ExtraRoute(ExtraRouteSet):
+    """OS::Neutron::ExtraRoute: a set of one."""
+
+    words: ClassVar = {"router_id": NEEDED_TEXT, **ROUTE}
+
+    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
+        """As a set."""
+        route = self.taken(self.words, given, place)
+        return {"router": route.pop("router_id"), "routes": [route]}
+
+
 class RouterGateway(NetworkKind):
     """OS::Neutron::RouterGateway: a router's way out while this is there."""
 
     path, singular = f"{BASE}/routers", "router"
+    needed = (("network", "network_id"),)
     properties: ClassVar = {
         "router_id": Property(required=True),
         "network": Property(),
@@ -210,6 +237,7 @@ class FloatingIP(NetworkKind):
         "router_id",
         "tenant_id",
     )
+    needed: ClassVar[tuple[tuple[str, ...], ...]] = (("floating_network", "floating_network_id"),)
     properties: ClassVar = {
         **MORE,
         "floating_network": Property(),
@@ -238,7 +266,7 @@ class FloatingIPAssociation(NetworkKind):
     path, singular = f"{BASE}/floatingips", "floatingip"
     properties: ClassVar = {
         "floatingip_id": Property(required=True),
-        "port_id": TEXT,
+        "port_id": Property(required=True, change=IN_PLACE),
         "fixed_ip_address": TEXT,
     }
 
@@ -279,16 +307,69 @@ class FloatingIPAssociation(NetworkKind):
         return True
 
 
+class PortForward(NetworkKind):
+    """OS::Neutron::FloatingIPPortForward: one port of a floating address leads to one of a server."""
+
+    path, singular = f"{BASE}/floatingips", "port_forwarding"
+    properties: ClassVar = {
+        "floating_ip": NEEDED_TEXT,
+        "internal_port": Property(required=True, change=IN_PLACE),
+        "internal_ip_address": Property(required=True, change=IN_PLACE),
+        "internal_port_number": NUMBER,
+        "external_port": Property("integer", required=True, change=IN_PLACE),
+        "protocol": Property(required=True, allowed=("tcp", "udp"), change=IN_PLACE),
+    }
+
+    def _top(self, task: Task) -> str:
+        return f"{self.path}/{task.data['address']}/port_forwardings"
+
+    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+        """All of it; without a number inside, that is the one outside."""
+        port = await task.find(f"{BASE}/ports", "ports", properties["internal_port"])
+        same = ("internal_ip_address", "external_port", "protocol")
+        number = properties["internal_port_number"] or properties["external_port"]
+        found = {name: properties[name] for name in same}
+        return {self.singular: {**found, "internal_port_id": port, "internal_port": number}}
+
+    async def create(self, task: Task) -> str:
+        """Below its address."""
+        task.data["address"] = quote(task.properties["floating_ip"], safe="")
+        made = await task.ask("POST", self._top(task), await self.body(task, task.properties))
+        return str(made[self.singular]["id"])
+
+    async def seen(self, task: Task) -> dict[str, Any]:
+        """See the base."""
+        return dict((await task.ask("GET", f"{self._top(task)}/{task.id}"))[self.singular])
+
+    async def live(self, task: Task) -> dict[str, Any]:
+        """Whether it is there."""
+        await self.seen(task)
+        return {}
+
+    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+        """Put it anew."""
+        del changed
+        await task.ask(
+            "PUT", f"{self._top(task)}/{task.id}", await self.body(task, task.properties)
+        )
+
+    async def remove(self, task: Task) -> None:
+        """Delete it."""
+        await task.ask("DELETE", f"{self._top(task)}/{task.id}")
+
+
 class ServerFloatingIP(FloatingIP):
     """OS::Nova::FloatingIP: as older templates call one."""
 
-    properties: ClassVar = {"pool": Property(required=True)}
+    needed = ()
+    properties: ClassVar = {"pool": Property()}
     told_as: ClassVar = {"ip": "floating_ip_address", "pool": "floating_network_id"}
     attributes: ClassVar = {"ip": "the address", "pool": "its network"}
 
     async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
-        """A pool is an outer network."""
-        return {"floating_network_id": await self.network(task, properties["pool"])}
+        """A pool is an outer network; without one, the cloud's first."""
+        pool = properties["pool"] or await outer_network(task)
+        return {"floating_network_id": await self.network(task, pool)}
 
 
 class ServerFloatingIPAssociation(FloatingIPAssociation):
@@ -317,6 +398,8 @@ class ServerFloatingIPAssociation(FloatingIPAssociation):
 
 
 KINDS = {
+    "OS::Neutron::ExtraRoute": ExtraRoute(),
+    "OS::Neutron::FloatingIPPortForward": PortForward(),
     "OS::Neutron::ExtraRouteSet": ExtraRouteSet(),
     "OS::Neutron::FloatingIP": FloatingIP(),
     "OS::Neutron::FloatingIPAssociation": FloatingIPAssociation(),

@@ -15,6 +15,7 @@ from core.errors import NotFound, Refused
 from core.rows import Row
 from stackd import stacks
 from stackd.fault import TemplateFault
+from stackd.functions import UNKNOWN
 from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
 from stackd.kinds.nested import GROUP_MAX, ROLLING, ResourceGroup, checked_policy
 from stackd.kinds.waiting import Handle
@@ -46,6 +47,8 @@ class AutoScalingGroup(ResourceGroup):
         """Bounds that fit together."""
         found = super().checked(given, place)
         least, most = found["min_size"], found["max_size"]
+        if UNKNOWN in (least, most, found["desired_capacity"]):
+            return found
         if not 0 <= least <= most <= GROUP_MAX:
             raise TemplateFault(
                 f"MinSize can not be greater than MaxSize, nor that than {GROUP_MAX}", place
@@ -95,7 +98,7 @@ class ScalingPolicy(Handle):
             required=True, allowed=(CHANGE, EXACT, PERCENT), change=IN_PLACE
         ),
         "scaling_adjustment": Property("number", required=True, change=IN_PLACE),
-        "min_adjustment_step": Property("integer", change=IN_PLACE),
+        "min_adjustment_step": Property("integer", least=0, change=IN_PLACE),
         "cooldown": Property("number", default=0, change=IN_PLACE),
     }
     attributes: ClassVar = {"alarm_url": "where to ask for it", "signal_url": "the same"}

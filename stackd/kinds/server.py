@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import contextlib
+import json
 from collections.abc import Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
@@ -19,31 +20,42 @@ from core.errors import Conflict, NotFound, Refused
 from core.rows import Row
 from stackd import deployments, guest_text
 from stackd.fault import TemplateFault
+from stackd.functions import UNKNOWN
 from stackd.kinds import waiting
 from stackd.kinds.api import ApiKind
-from stackd.kinds.kind import IN_PLACE, REPLACE, Property, Task
+from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, REPLACE, Property, Task, not_built, texts
 from stackd.kinds.network import BASE as NETWORKS
-from stackd.kinds.network import Port, group
+from stackd.kinds.network import OF_PORT, Port, group
 from stackd.kinds.volume import IMAGES, image
 from stackd.stacks import CHECK, RESUME, SNAPSHOT, SUSPEND
 
 BASE = "/compute/v2.1"
 CFNTOOLS, RAW, AGENT = "HEAT_CFNTOOLS", "RAW", "SOFTWARE_CONFIG"
 REBUILD, RESIZE, REPLACED, IGNORED = "REBUILD", "RESIZE", "REPLACE", "IGNORE"
-TAGGED, TYPED = "compute 2.26", "compute 2.2"
+TAGGED, TYPED, RULED = "compute 2.26", "compute 2.2", "compute 2.64"
+NEWER = "compute 2.67"  # has tags of interfaces, types of volumes, new user data; and no files
+KEEPING = "REBUILD_PRESERVE_EPHEMERAL"
 CERTIFICATE = "x509"  # of a key pair, with which Windows encrypts its password
 TRANSPORTS = ("POLL_SERVER_CFN", "POLL_SERVER_HEAT", "POLL_TEMP_URL")  # all are ours
 ACTED = {SUSPEND: "SUSPENDED", RESUME: "ACTIVE"}  # a server's status after an action
 
 
-PARTS = {  # of the maps in lists: what is not here is refused, and not left out
-    "networks": frozenset(
-        {"port", "network", "uuid", "subnet", "fixed_ip", "floating_ip", "port_extra_properties"}
-    ),
-    "block_device_mapping_v2": frozenset(
-        {"device_name", "device_type", "disk_bus", "volume_id", "snapshot_id", "image", "image_id"}
-        | {"boot_index", "volume_size", "delete_on_termination"}
-    ),
+INTERFACE = {
+    **texts("port", "network", "uuid", "subnet", "fixed_ip", "floating_ip", "tag"),
+    "allocate_network": Property(allowed=("none", "auto")),
+    "port_extra_properties": Property("map", parts=OF_PORT),
+}
+OLD_DISK = {
+    "device_name": NEEDED_TEXT,
+    **texts("volume_id", "snapshot_id"),
+    "volume_size": Property("integer"),
+    "delete_on_termination": Property("boolean"),
+}
+DISK = {
+    **OLD_DISK,
+    **texts("device_name", "device_type", "disk_bus", "image", "image_id", "volume_type"),
+    **dict.fromkeys(("boot_index", "swap_size", "ephemeral_size"), Property("integer")),
+    "ephemeral_format": Property(allowed=("ext2", "ext3", "ext4", "xfs", "ntfs")),
 }
 
 
@@ -93,32 +105,34 @@ class Server(ApiKind):
         "name": Property(change=IN_PLACE),
         "image": Property(change=IN_PLACE),
         "image_update_policy": Property(
-            default=REBUILD, allowed=(REBUILD, REPLACED), change=IN_PLACE
+            default=REBUILD, allowed=(REBUILD, REPLACED, KEEPING), change=IN_PLACE
         ),
         "flavor": Property(required=True, change=IN_PLACE),
         "flavor_update_policy": Property(
             default=RESIZE, allowed=(RESIZE, REPLACED), change=IN_PLACE
         ),
         "key_name": Property(),
-        "networks": Property("list", change=IN_PLACE),
+        "networks": Property("list", change=IN_PLACE, parts=INTERFACE),
         "security_groups": Property("list", default=[]),
         "user_data": Property(default=""),
         "user_data_format": Property(default=CFNTOOLS, allowed=(CFNTOOLS, RAW, AGENT)),
         "user_data_update_policy": Property(
-            default=REPLACED, allowed=(REPLACED, IGNORED), change=IN_PLACE
+            default=REPLACED, allowed=(REPLACED, IGNORED, REBUILD), change=IN_PLACE
         ),
         "software_config_transport": Property(
             default=TRANSPORTS[0], allowed=TRANSPORTS, change=IN_PLACE
         ),
         "metadata": Property("map", change=IN_PLACE),
         "availability_zone": Property(),
-        "block_device_mapping": Property("list"),
-        "block_device_mapping_v2": Property("list"),
+        "block_device_mapping": Property("list", parts=OLD_DISK),
+        "block_device_mapping_v2": Property("list", parts=DISK),
         "scheduler_hints": Property("map"),
         "config_drive": Property("boolean"),
         "admin_pass": Property(change=IN_PLACE),
         "diskConfig": Property(allowed=("AUTO", "MANUAL")),
         "tags": Property("list", change=IN_PLACE),
+        "personality": Property("map", description="texts by the paths of their files"),
+        **not_built("admin_user", "deployment_swift_data", "reservation_id"),
     }
     attributes: ClassVar = {
         "addresses": "by the network's name and by its id, with the ports' ids",
@@ -132,14 +146,15 @@ class Server(ApiKind):
     }
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
-        """Nothing in its networks and disks that would be left out."""
+        """Nothing that would be left out: a port has its own groups, and networks are named or not."""
         found = super().checked(given, place)
-        for name, parts in PARTS.items():
-            for one in found[name] if isinstance(found[name], list) else ():
-                for part in one if isinstance(one, dict) else ():
-                    if part not in parts and one[part] is not None:
-                        text = f"{part} is not built"
-                        raise TemplateFault(text, f"{place}.{name}", kind="NotSupported")
+        several = found["networks"] if isinstance(found["networks"], list) else []
+        said = [one for one in several if one is not UNKNOWN]
+        if _allocated(said) and sum(bool(part) for one in said for part in one.values()) > 1:
+            raise TemplateFault("allocate_network says all of its networks", f"{place}.networks")
+        if found["security_groups"] and any(one.get("port") for one in said):
+            text = "Cannot define the following properties at the same time: security_groups, networks/port"
+            raise TemplateFault(text, place, kind="ResourcePropertyConflict")
         return found
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
@@ -150,19 +165,24 @@ class Server(ApiKind):
             is_new = after[f"{name}_update_policy"] == REPLACED
             if is_new or (name == "image" and was_volume):
                 found[name] = REPLACE
-        if "user_data" in found and after["user_data_update_policy"] == IGNORED:
+        policy = after["user_data_update_policy"]
+        if "user_data" in found and (policy == IGNORED or (policy == REBUILD and not was_volume)):
             found["user_data"] = IN_PLACE  # a guest reads it once
+        if "networks" in found and _is_fixed(before["networks"], after["networks"]):
+            found["networks"] = REPLACE
         return found
 
     async def create(self, task: Task) -> str:
         """Ask for it, with everything by id."""
         given = task.properties
         task.data["ports"] = []
-        body = {
+        several = given["networks"] or ()
+        body: dict[str, Any] = {
             "name": given["name"] or task.own_name(),
             "flavorRef": await flavor(task, given["flavor"]),
-            "networks": [await self._interface(task, one) for one in given["networks"] or ()],
-            "metadata": given["metadata"] or {},
+            "networks": _allocated(several)
+            or [await self._interface(task, one) for one in several],
+            "metadata": _as_texts(given["metadata"]),
         }
         if given["image"]:
             body["imageRef"] = await image(task, given["image"])
@@ -172,37 +192,60 @@ class Server(ApiKind):
         for name, theirs in (("admin_pass", "adminPass"), ("diskConfig", "OS-DCF:diskConfig")):
             if given[name]:
                 body[theirs] = given[name]
-        if not body["networks"]:
-            del body["networks"]
         if given["security_groups"]:
             body["security_groups"] = [{"name": one} for one in given["security_groups"]]
         if disks := await self._disks(task):
             body["block_device_mapping_v2"] = disks
+        if given["user_data_format"] == AGENT:
+            task.data["secret"] = waiting.secret(task)
+        if text := await self._for_guest(task):
+            body["user_data"] = text
+        if files := given["personality"]:
+            body["personality"] = [
+                {"path": path, "contents": _encoded(one)} for path, one in _as_texts(files).items()
+            ]
+        is_newer = (
+            _allocated(several)
+            or any(one.get("tag") for one in several)
+            or any("volume_type" in one for one in disks)
+        )
+        if not body["networks"] and is_newer:
+            body["networks"] = "auto"
+        elif not body["networks"]:
+            del body["networks"]
+        request: dict[str, Any] = {"server": body}
+        if given["scheduler_hints"]:
+            request["os:scheduler_hints"] = given["scheduler_hints"]
+        made = str(
+            (await task.ask("POST", self.path, request, version=NEWER if is_newer else ""))[
+                "server"
+            ]["id"]
+        )
+        if given["tags"]:
+            await self._tag(task, made, given["tags"])
+        return made
+
+    async def _for_guest(self, task: Task) -> str:
+        """Its user data in its format, in base64."""
+        given = task.properties
         text = await self._user_data(task, given["user_data"]) if given["user_data"] else ""
         if given["user_data_format"] == CFNTOOLS:
             text = guest_text.as_script(text, task.row["metadata"])
         elif given["user_data_format"] == AGENT:
-            task.data["secret"] = waiting.secret(task)
             text = guest_text.with_agent(text, waiting.url(task))
-        if text:
-            body["user_data"] = base64.b64encode(text.encode()).decode()
-        request: dict[str, Any] = {"server": body}
-        if given["scheduler_hints"]:
-            request["os:scheduler_hints"] = given["scheduler_hints"]
-        made = str((await task.ask("POST", self.path, request))["server"]["id"])
-        if given["tags"]:
-            await self._tag(task, made, given["tags"])
-        return made
+        return _encoded(text)
 
     async def _tag(self, task: Task, name: str, tags: Sequence[str]) -> None:
         await task.ask("PUT", f"{self.path}/{name}/tags", {"tags": tags}, version=TAGGED)
 
     async def _interface(self, task: Task, one: Mapping[str, Any]) -> dict[str, Any]:
         """An interface for the Compute API. Where it is to be more than on a network it has a port that lives as long as the server."""
-        place = await place_of(task, one)
+        place, tag = await place_of(task, one), {"tag": one["tag"]} if one.get("tag") else {}
         if place.port or place.subnet or one.get("floating_ip") or one.get("port_extra_properties"):
-            return {"port": await self._port(task, place, one)}
-        return {"uuid": place.network} | ({"fixed_ip": place.address} if place.address else {})
+            return {"port": await self._port(task, place, one), **tag}
+        return {"uuid": place.network, **tag} | (
+            {"fixed_ip": place.address} if place.address else {}
+        )
 
     async def _port(self, task: Task, place: Place, one: Mapping[str, Any]) -> str:
         """The port of an interface, which has the outer address that is named beside it."""
@@ -297,26 +340,22 @@ class Server(ApiKind):
         for one in task.properties["block_device_mapping_v2"] or ():
             sources = ("volume_id", "snapshot_id", "image", "image_id")
             source = next((name for name in sources if one.get(name)), "blank")
-            index = one.get("boot_index")
             uuid = one.get(source)
             if source.startswith("image"):
                 uuid, source = await image(task, uuid), "image"
+            disk = {"source_type": source.removesuffix("_id"), "uuid": uuid}
+            disk |= {"destination_type": "volume", "delete_on_termination": False}
+            disk["boot_index"] = -1 if source == "blank" else 0
+            size, form = one.get("ephemeral_size"), one.get("ephemeral_format")
+            if one.get("swap_size"):
+                size, form = one["swap_size"], "swap"
+            if source == "blank" and (size or form):  # of what its flavor has
+                disk |= {"destination_type": "local", "delete_on_termination": True}
+                disk |= {"volume_size": size, "guest_format": form}
+            same = ("device_name", "device_type", "disk_bus", "boot_index", "volume_size")
+            same_too = ("volume_type", "delete_on_termination")
             found.append(
-                {
-                    "device_name": one.get("device_name"),
-                    "device_type": one.get("device_type"),
-                    "disk_bus": one.get("disk_bus"),
-                    "source_type": source.removesuffix("_id"),
-                    "destination_type": "volume",
-                    "uuid": uuid,
-                    "boot_index": int(index)
-                    if index is not None
-                    else -1
-                    if source == "blank"
-                    else 0,
-                    "volume_size": one.get("volume_size"),
-                    "delete_on_termination": one.get("delete_on_termination", False),
-                }
+                disk | {name: one[name] for name in (*same, *same_too) if one.get(name) is not None}
             )
         return [{name: one for name, one in disk.items() if one is not None} for disk in found]
 
@@ -375,20 +414,27 @@ class Server(ApiKind):
         if changed.get("name"):
             await super().update(task, {"name": changed["name"]})
         if "metadata" in changed:  # not while anything else is done with it
-            body = {"metadata": changed["metadata"] or {}}
+            body = {"metadata": _as_texts(changed["metadata"])}
             await task.ask("PUT", f"{self.path}/{task.id}/metadata", body)
         if "tags" in changed:
             await self._tag(task, task.id, changed["tags"] or [])
         if "networks" in changed:
-            await self._plan_interfaces(task, changed["networks"] or ())
+            several = changed["networks"] or ()
+            await self._plan_interfaces(task, () if _allocated(several) else several)
         task.data.pop("flavor", None)
         task.data["password"] = bool(changed.get("admin_pass"))
-        if "image" in changed:
-            body = {"rebuild": {"imageRef": await image(task, changed["image"])}}
-            await task.ask("POST", f"{self.path}/{task.id}/action", body)
+        given, anew = task.properties, dict[str, Any]()
+        if "user_data" in changed and given["user_data_update_policy"] == REBUILD:
+            anew["user_data"] = await self._for_guest(task) or None
+        if anew or "image" in changed:
+            anew["imageRef"] = await image(task, given["image"])
+            if given["image_update_policy"] == KEEPING:
+                anew["preserve_ephemeral"] = True
+            path, version = f"{self.path}/{task.id}/action", NEWER if "user_data" in anew else ""
+            await task.ask("POST", path, {"rebuild": anew}, version=version)
         if "flavor" in changed:
             size = await flavor(task, changed["flavor"])
-            if "image" in changed:
+            if anew:
                 task.data["flavor"] = size
             else:
                 await self._resize(task, size)
@@ -462,6 +508,31 @@ class Server(ApiKind):
         }
 
 
+def _allocated(several: Sequence[Mapping[str, Any]]) -> Any:
+    """The word that stands for all of a server's networks, if any does."""
+    return next((one["allocate_network"] for one in several if one.get("allocate_network")), "")
+
+
+def _is_fixed(*networks: Any) -> bool:
+    """Whether interfaces are of those that a server is only given when it is made."""
+    every = [
+        one for some in networks if isinstance(some, list) for one in some if isinstance(one, dict)
+    ]
+    return any(one.get("allocate_network") == "auto" or one.get("tag") for one in every)
+
+
+def _as_texts(given: Mapping[str, Any] | None) -> dict[str, str]:
+    """A map in which what is no text is JSON."""
+    return {
+        str(name): one if isinstance(one, str) else json.dumps(one)
+        for name, one in (given or {}).items()
+    }
+
+
+def _encoded(text: str) -> str:
+    return base64.b64encode(text.encode()).decode()
+
+
 async def flavor(task: Task, name: Any) -> str:
     """The id of a flavor by id or name."""
     return await task.find(f"{BASE}/flavors", "flavors", name)
@@ -476,6 +547,7 @@ class KeyPair(ApiKind):
         "public_key": Property(),
         "save_private_key": Property("boolean", default=False),
         "type": Property(allowed=("ssh", CERTIFICATE)),
+        **not_built("user"),
     }
     attributes: ClassVar = {"public_key": "", "private_key": "if it was made and is kept"}
 
@@ -524,12 +596,23 @@ class ServerGroup(ApiKind):
     path, singular = f"{BASE}/os-server-groups", "server_group"
     properties: ClassVar = {
         "name": Property(),
-        "policies": Property("list", default=["anti-affinity"]),
+        "policies": Property(
+            "list",
+            default=["anti-affinity"],
+            allowed=("anti-affinity", "affinity", "soft-anti-affinity", "soft-affinity"),
+        ),
+        "rules": Property("map", parts={"max_server_per_host": Property("integer", least=1)}),
     }
 
-    def reference(self, row: Row) -> Any:
-        """Its id."""
-        return row["physical_id"]
+    async def create(self, task: Task) -> str:
+        """It has one policy, which may have rules."""
+        given = task.properties
+        if len(given["policies"]) != 1:
+            raise Refused("Refused", "a group has one policy")
+        body = {"name": given["name"] or task.own_name(), "policy": given["policies"][0]}
+        body |= {"rules": given["rules"]} if given["rules"] else {}
+        made = await task.ask("POST", self.path, {self.singular: body}, version=RULED)
+        return str(made[self.singular]["id"])
 
 
 KINDS = {

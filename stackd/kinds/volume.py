@@ -10,7 +10,7 @@ from core.errors import Conflict, NotFound, Refused
 from stackd.fault import TemplateFault
 from stackd.kinds.api import ApiKind, told
 from stackd.kinds.identity import PROJECTS
-from stackd.kinds.kind import IN_PLACE, Property, Task
+from stackd.kinds.kind import IN_PLACE, Property, Task, not_built
 from stackd.stacks import CREATE, SNAPSHOT
 
 BASE = "/volume/v3"
@@ -48,7 +48,7 @@ class Volume(ApiKind):
     properties: ClassVar = {
         "name": Property(change=IN_PLACE),
         "description": Property(change=IN_PLACE),
-        "size": Property("integer", change=IN_PLACE),
+        "size": Property("integer", change=IN_PLACE, least=1),
         "image": Property(),
         "imageRef": Property(),
         "snapshot_id": Property(),
@@ -59,6 +59,7 @@ class Volume(ApiKind):
         "metadata": Property("map", default={}, change=IN_PLACE),
         "multiattach": Property("boolean"),
         "read_only": Property("boolean", change=IN_PLACE),
+        **not_built("scheduler_hints"),
     }
     left_out: ClassVar = frozenset({"read_only"})
     told_as: ClassVar = {
@@ -71,6 +72,8 @@ class Volume(ApiKind):
     async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Its image by name as well."""
         found = await super().body(task, properties)
+        if "metadata" in found:
+            found["metadata"] = {name: str(one) for name, one in found["metadata"].items()}
         if "imageRef" in found:
             found["imageRef"] = await image(task, found["imageRef"])
         return found

@@ -23,6 +23,14 @@ AT = "http://169.254.169.254/signal"
 PREFIX = "rsw1."  # by which logs know what they must not hold (core/secret_text.py)
 SECRET_BYTES = 24
 SUCCESS, FAILURE = "SUCCESS", "FAILURE"
+TRANSPORTS = (
+    "TOKEN_SIGNAL",
+    "CFN_SIGNAL",
+    "TEMP_URL_SIGNAL",
+    "HEAT_SIGNAL",
+    "NO_SIGNAL",
+)  # all are ours
+WAIT_S_MAX = 43_200
 SIGNALS_MAX = 1000
 DATA_CHARS_MAX = 64 * 1024
 
@@ -41,11 +49,12 @@ def url(task: Task) -> str:
 class Handle(Kind):
     """OS::Heat::WaitConditionHandle."""
 
-    properties: ClassVar = {"signal_transport": Property(default="TOKEN_SIGNAL")}
+    properties: ClassVar = {"signal_transport": Property(default=TRANSPORTS[0], allowed=TRANSPORTS)}
     attributes: ClassVar = {
         "endpoint": "where to say that something is done",
         "token": "empty: the address has all that is needed",
         "curl_cli": "a command that does so, up to the data",
+        "signal": "the address once more, as `alarm_url`",
     }
 
     async def create(self, task: Task) -> str:
@@ -65,7 +74,8 @@ class Handle(Kind):
         """The address, and how to use it."""
         headers = "-H 'Content-Type: application/json' -H 'Accept: application/json'"
         url = self.url(task)
-        return {"endpoint": url, "token": "", "curl_cli": f"curl -i -X POST {headers} {url}"}
+        told = {"endpoint": url, "token": "", "curl_cli": f"curl -i -X POST {headers} {url}"}
+        return {**told, "signal": {"alarm_url": url}}
 
     def heard(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
         """The type's data after a signal, and what is said of it. Raises Refused."""
@@ -128,8 +138,8 @@ class Condition(Kind):
     names: ClassVar[tuple[str, str, str]] = ("handle", "timeout", "count")
     properties: ClassVar = {
         "handle": Property(required=True, change=IN_PLACE),
-        "timeout": Property("number", required=True, change=IN_PLACE),
-        "count": Property("integer", default=1, change=IN_PLACE),
+        "timeout": Property("number", required=True, least=1, most=WAIT_S_MAX, change=IN_PLACE),
+        "count": Property("integer", default=1, least=1, change=IN_PLACE),
     }
     attributes: ClassVar = {"data": "what was said, as JSON, by the signals' ids"}
 
@@ -172,9 +182,10 @@ class CfnCondition(Condition):
     """AWS::CloudFormation::WaitCondition."""
 
     names: ClassVar[tuple[str, str, str]] = ("Handle", "Timeout", "Count")
+    attributes: ClassVar = {**Condition.attributes, "Data": "the same"}
     properties: ClassVar = {
         "Handle": Property(required=True, change=IN_PLACE),
-        "Timeout": Property("number", required=True, change=IN_PLACE),
+        "Timeout": Property("number", required=True, least=1, most=WAIT_S_MAX, change=IN_PLACE),
         "Count": Property("integer", default=1, change=IN_PLACE),
     }
 
