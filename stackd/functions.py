@@ -43,10 +43,16 @@ def has_unknown(value: Any) -> bool:
     return any(map(has_unknown, value)) if isinstance(value, list) else value is UNKNOWN
 
 
+Evaluate = Callable[
+    [str, Any, str], Any
+]  # an expression, its data, its place: see `stackd.expressions`
+
+
 class Scope(Protocol):
     """What functions ask about."""
 
     version: str
+    evaluate: Evaluate
 
     def parameter(self, name: str) -> Any:
         """A parameter's value. Raises TemplateFault."""
@@ -487,6 +493,19 @@ def contains(resolver: Resolver, raw: Any, place: str) -> Any:
     return UNKNOWN if UNKNOWN in (value, sequence) else value in (sequence or [])
 
 
+def yaql(resolver: Resolver, raw: Any, place: str) -> Any:
+    """What an expression makes of data."""
+    expression, given = arguments(raw, place, "expression", optional=("data",))
+    text = resolver.value(expression, place)
+    data = resolver.value(given, place) if "data" in raw else {}
+    if text is UNKNOWN:
+        return UNKNOWN
+    if not isinstance(text, str):
+        raise TemplateFault('"expression" must be a text', place)
+    resolver.count(len(text) + weight(data), place)
+    return resolver.scope.evaluate(text, UNKNOWN if has_unknown(data) else data, place)
+
+
 def facade(resolver: Resolver, raw: Any, place: str) -> Any:
     """Of the resource that this stack is in its parent."""
     names = ("metadata", "deletion_policy", "update_policy")
@@ -516,16 +535,13 @@ CONDITIONS: Mapping[str, Function] = {
     "not": lambda resolver, raw, place: not resolver.holds(raw, place),
     "and": _all_or_any(all),
     "or": _all_or_any(any),
-    "contains": contains,
 }
 
 
-def _refused(name: str) -> Function:
-    def refuse(resolver: Resolver, raw: Any, place: str) -> Any:
-        del resolver, raw
-        raise TemplateFault(f'the function "{name}" is not built', place)
-
-    return refuse
+def conditions_of(version: str) -> dict[str, Function]:
+    """What conditions of a language version may ask."""
+    later = {"contains": contains, "yaql": yaql}
+    return {**CONDITIONS, **(later if version >= "2017-09-01" else {})}
 
 
 SINCE: Mapping[str, Mapping[str, Function]] = {
@@ -541,7 +557,7 @@ SINCE: Mapping[str, Mapping[str, Function]] = {
     "2015-04-30": {"repeat": repeat, "digest": digest},
     "2015-10-15": {"str_split": str_split},
     "2016-04-08": {"map_merge": map_merge},
-    "2016-10-14": {"yaql": _refused("yaql"), "map_replace": map_replace, "if": choose},
+    "2016-10-14": {"yaql": yaql, "map_replace": map_replace, "if": choose},
     "2017-02-24": {"filter": without, "str_replace_strict": _str_replace(1)},
     "2017-09-01": {
         "make_url": make_url,

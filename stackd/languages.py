@@ -41,7 +41,9 @@ def dialect_of(version: str) -> Dialect:
         return amazon_functions.DIALECT
     found = functions_of(version)
     removed = LENT.keys() - found.keys()
-    return Dialect(found, functions.CONDITIONS, removed.__contains__, functions.names_in)
+    return Dialect(
+        found, functions.conditions_of(version), removed.__contains__, functions.names_in
+    )
 
 
 def facts_in(version: str, facts: Mapping[str, Any], region: str) -> Mapping[str, Any]:

@@ -55,7 +55,7 @@ def within(service: Service, stack: Row, design: Design, name: str) -> tuple[Row
             "name": f"{stack['name']}-{name}",
             "wanted": msgspec.to_builtins(wanted),
         }
-        return inner, Design(wanted, stacks.facts_of(inner))
+        return inner, Design(wanted, stacks.facts_of(inner), evaluate=design.evaluate)
     except (TemplateFault, *ODD):
         return None
 

@@ -13,6 +13,7 @@ from core.database import Connection, after_commit
 from core.jobs.queue import Job, JobQueue, Requester
 from core.rows import Row
 from stackd import room
+from stackd.expressions import Expressions
 from stackd.fault import StackFault
 from stackd.service import Service
 from stackd.tables import deployment, event, resource, stack, work
@@ -207,7 +208,7 @@ def wanted_of(raw: Mapping[str, Any]) -> Wanted:
 
 def design_of(row: Row) -> Design:
     """What a stack is to be. Raises TemplateFault."""
-    return Design(wanted_of(row["wanted"]), facts_of(row))
+    return Design(wanted_of(row["wanted"]), facts_of(row), evaluate=Expressions())
 
 
 class Outputs(NamedTuple):
@@ -218,7 +219,7 @@ class Outputs(NamedTuple):
 
 
 def outputs(row: Row, held: Iterable[Row]) -> Outputs:
-    """What a stack with these resources tells, as far as it is known. Pure, and long for some templates."""
+    """What a stack with these resources tells, as far as it is known. Long for some templates."""
     design = design_of(row)
     design.know(held)
     values = {name: design.output(name) for name in design.template.outputs}

@@ -12,7 +12,7 @@ from core.rows import Row
 from stackd import graph, parameters
 from stackd.environment import Environment, merged
 from stackd.fault import ODD, TemplateFault
-from stackd.functions import UNKNOWN, Resolver, part_of
+from stackd.functions import UNKNOWN, Evaluate, Resolver, part_of
 from stackd.languages import dialect_of, facts_in, parsed
 from stackd.rights import Admins
 from stackd.template import Definition, Template, loaded, measure, nearest
@@ -117,13 +117,26 @@ def without_hidden(wanted: Mapping[str, Any]) -> dict[str, Any]:
     return {**wanted, "environment": environment}
 
 
+def _without_expressions(expression: str, data: Any, place: str) -> Any:
+    del expression, data
+    raise TemplateFault("no expressions are worked out here", place)
+
+
 class Design:
     """A checked template with the values of its parameters: the scope in which its functions work. Raises TemplateFault.
 
     `facts` has OS::stack_name and its kin, `above` the definition of the resource that this stack is in its parent.
     """
 
-    def __init__(self, wanted: Wanted, facts: Facts, above: Definition | None = None) -> None:
+    def __init__(
+        self,
+        wanted: Wanted,
+        facts: Facts,
+        above: Definition | None = None,
+        *,
+        evaluate: Evaluate = _without_expressions,
+    ) -> None:
+        self.evaluate = evaluate
         self.template: Template = parsed(wanted.template)
         self.version = self.template.version
         self.environment, self.converges = wanted.environment, wanted.converge

@@ -16,8 +16,9 @@ from stackd import stacks
 from stackd.api.finding import own
 from stackd.api.stacks import BODY_BYTES_MAX, plainly
 from stackd.configs import time_text
+from stackd.expressions import Expressions
 from stackd.fault import StackFault, TemplateFault, invalid
-from stackd.functions import CONDITIONS, Function
+from stackd.functions import Function, conditions_of
 from stackd.kinds.kind import IN_PLACE, NOT_BUILT, Kind, Property
 from stackd.kinds.table import KINDS, check
 from stackd.languages import functions_of, parsed
@@ -100,7 +101,11 @@ class Language:
                 "project_id": call.identity.project_id,
             }
             facts = stacks.facts_of(facts_row)
-            design = Design(msgspec.structs.replace(wanted, environment=environment), facts)
+            design = Design(
+                msgspec.structs.replace(wanted, environment=environment),
+                facts,
+                evaluate=Expressions(),
+            )
             check(design)
         except TemplateFault as error:
             raise invalid(error) from None
@@ -247,7 +252,7 @@ class Language:
             raise StackFault(404, "NotFound", f"Template with version {told[:80]} not found")
         found = functions_of(version)
         if call.query.flag("with_condition_func") and version >= "2016-10-14":
-            found = {**CONDITIONS, **found}
+            found = {**conditions_of(version), **found}
         return {
             "template_functions": [
                 {"functions": name, "description": _about(one)}

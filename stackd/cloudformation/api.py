@@ -25,6 +25,7 @@ from stackd import exports, preview, stacks
 from stackd.api.view import designed, masked, text_of, told
 from stackd.cloudformation import change_sets, view
 from stackd.cloudformation.names import change_set_arn, id_in
+from stackd.expressions import Expressions
 from stackd.fault import ODD, TemplateFault
 from stackd.languages import parsed
 from stackd.rights import givers, is_closed
@@ -580,13 +581,17 @@ def _lent(call: Call, row: Row) -> Row:
 
 
 def _first_changes(project_id: str, name: str, wanted: Wanted) -> list[dict[str, Any]]:
-    """What a new stack adds. Pure."""
-    design = Design(wanted, stacks.facts_of({"id": "", "name": name, "project_id": project_id}))
+    """What a new stack adds."""
+    design = Design(
+        wanted,
+        stacks.facts_of({"id": "", "name": name, "project_id": project_id}),
+        evaluate=Expressions(),
+    )
     return view.changes(preview.changes(design, []))
 
 
 def _shown(row: Row, held: Sequence[Row], region: str) -> Given:
-    """A stack with what it tells. Pure."""
+    """A stack with what it tells."""
     design = designed(row)
     if design is None or row["deleted_us"]:
         return view.stack(row, region, design, {}, {})

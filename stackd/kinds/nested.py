@@ -16,6 +16,7 @@ from core.errors import NotFound, Refused
 from core.rows import Row
 from stackd import handover, rights, stacks
 from stackd.environment import Environment
+from stackd.expressions import Expressions
 from stackd.fault import TemplateFault
 from stackd.functions import RESULT_CHARS_MAX, UNKNOWN, attributes_in, weight
 from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Kind, Property, Task
@@ -45,7 +46,7 @@ class Nested(Kind):
 
     def _check(self, task: Task) -> None:
         facts = {"name": task.own_name(), "id": "", "project_id": task.stack["project_id"]}
-        Design(self.wanted(task), stacks.facts_of(facts))
+        Design(self.wanted(task), stacks.facts_of(facts), evaluate=Expressions())
 
     async def create(self, task: Task) -> str:
         """Begin the inner stack, in the transaction of the outer one."""
