@@ -11,7 +11,7 @@ import itertools
 import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
-from urllib.parse import quote, urlencode
+from urllib.parse import quote, urlencode, uses_netloc
 
 import msgspec
 
@@ -23,7 +23,8 @@ STEP_CHARS = 400  # what the answer of a function counts besides
 SCANNED_CHARS = 16  # that cost as much to look through as one to make
 SPLIT_CHARS = 7  # that cost as much as looking for a name beside another one
 DECODED_CHARS = 4  # of JSON in a text that cost as much to read as one to make
-DIGESTS = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
+DIGESTS: tuple[str, ...] = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512")
+DIGESTS += ("sha3_224", "sha3_256", "sha3_384", "sha3_512", "blake2b", "blake2s")
 
 
 class Unknown:
@@ -151,9 +152,7 @@ class Resolver:
     def text(self, raw: Any, place: str) -> Any:
         """A value that must be text."""
         found = self.value(raw, place)
-        if found is UNKNOWN:
-            return found
-        return as_text(found, place)
+        return UNKNOWN if has_unknown(found) else as_text(found, place)
 
     def items(self, raw: Any, place: str) -> Any:
         """A value that must be a list; null is an empty one."""
@@ -256,18 +255,21 @@ def _path(resolver: Resolver, raw: Any, place: str) -> list[Any]:
 def get_param(resolver: Resolver, raw: Any, place: str) -> Any:
     """A parameter, or a part of it."""
     name, *path = _path(resolver, raw, place)
+    if UNKNOWN in (name, *path):
+        return UNKNOWN
     return part_of(resolver.scope.parameter(str(name)), path, resolver.count)
 
 
 def get_resource(resolver: Resolver, raw: Any, place: str) -> Any:
     """What stands for a resource in its service."""
-    return resolver.scope.reference(str(resolver.value(raw, place)))
+    name = resolver.value(raw, place)
+    return name if name is UNKNOWN else resolver.scope.reference(str(name))
 
 
 def get_attr(resolver: Resolver, raw: Any, place: str) -> Any:
     """What a resource tells, or a part of it."""
     name, *path = _path(resolver, raw, place)
-    if any(one is UNKNOWN for one in path):
+    if UNKNOWN in (name, *path):
         return UNKNOWN
     return resolver.scope.attribute(str(name), path)
 
@@ -284,7 +286,7 @@ def list_join(resolver: Resolver, raw: Any, place: str) -> Any:
     lists = [resolver.items(one, place) for one in raw[1:]]
     delimiter = resolver.text(raw[0], place)
     found = [UNKNOWN] if UNKNOWN in lists else list(itertools.chain(*lists))
-    if UNKNOWN in (delimiter, *found):
+    if delimiter is UNKNOWN or has_unknown(found):
         return UNKNOWN
     pieces = [as_text(one, place) for one in found]
     resolver.count(sum(map(len, pieces)) + len(pieces) * len(str(delimiter)), place)
@@ -296,15 +298,18 @@ def str_split(resolver: Resolver, raw: Any, place: str) -> Any:
     if not isinstance(raw, list) or len(raw) not in {2, 3}:
         raise TemplateFault("it needs a delimiter and a text", place)
     delimiter, text = resolver.text(raw[0], place), resolver.value(raw[1], place)
-    if UNKNOWN in (delimiter, text):
+    which = resolver.value(raw[2:], place)
+    if has_unknown([delimiter, text, which]):
         return UNKNOWN
     if text is None:
         return None
+    if not delimiter:
+        raise TemplateFault("the delimiter is empty", place)
     found = as_text(text, place).split(delimiter)
     if len(raw) == 2:
         return found
-    at = int(resolver.value(raw[2], place))
-    if not 0 <= at < len(found):
+    at = int(which[0])
+    if not -len(found) <= at < len(found):
         raise TemplateFault(f"there is no part {at}", place)
     return found[at]
 
@@ -319,10 +324,12 @@ def _str_replace(strictness: int) -> Function:
             return UNKNOWN
         if not isinstance(found, dict):
             raise TemplateFault('"params" must be an object', place)
-        if any(value is UNKNOWN for value in found.values()):
+        if has_unknown(found):
             return UNKNOWN
         for name, value in found.items():
-            if (strictness and str(name) not in text) or (strictness > 1 and value in (None, "")):
+            if (strictness and str(name) not in text) or (
+                strictness > 1 and value in (None, "", [], {})
+            ):
                 raise TemplateFault(f'"{name}" is not in the text, or has no value', place)
         values = {str(name): as_text(value, place) for name, value in found.items()}
         resolver.count(len(values) * len(text) // SCANNED_CHARS, place)
@@ -359,9 +366,15 @@ def repeat(resolver: Resolver, raw: Any, place: str) -> Any:
         raw, place, "for_each", "template", optional=("permutations",)
     )
     found = resolver.value(each, place)
-    if found is UNKNOWN or not isinstance(found, dict) or UNKNOWN in list(found.values()):
+    if has_unknown(found):
         return UNKNOWN
-    lists = [list(one) if isinstance(one, (list, dict)) else [] for one in found.values()]
+    if not isinstance(found, dict) or any(
+        not isinstance(one, list | dict | None) for one in found.values()
+    ):
+        raise TemplateFault('"for_each" must be an object of lists', place)
+    lists = [list(one or ()) for one in found.values()]
+    if permutations not in (None, True) and len(set(map(len, lists))) > 1:
+        raise TemplateFault("without permutations all lists must be of one length", place)
     several = (
         itertools.product(*lists) if permutations in (None, True) else zip(*lists, strict=True)
     )
@@ -399,9 +412,10 @@ def digest(resolver: Resolver, raw: Any, place: str) -> Any:
     algorithm, text = resolver.text(raw[0], place), resolver.text(raw[1], place)
     if UNKNOWN in (algorithm, text):
         return UNKNOWN
-    if algorithm not in DIGESTS:
+    if algorithm.lower() not in DIGESTS:
         raise TemplateFault(f'"{algorithm}" is none of {", ".join(DIGESTS)}', place)
-    return hashlib.new(algorithm, text.encode(), usedforsecurity=False).hexdigest()
+    data = text.encode("latin-1" if max(text, default="") <= "\xff" else "utf-8")  # as Heat does
+    return hashlib.new(algorithm.lower(), data, usedforsecurity=False).hexdigest()
 
 
 def map_merge(resolver: Resolver, raw: Any, place: str) -> Any:
@@ -422,14 +436,19 @@ def map_replace(resolver: Resolver, raw: Any, place: str) -> Any:
     if not isinstance(raw, list) or len(raw) != 2:
         raise TemplateFault("it needs an object and what to replace in it", place)
     found, changes = resolver.value(raw[0], place), resolver.value(raw[1], place)
-    if UNKNOWN in (found, changes):
+    if found is UNKNOWN or has_unknown(changes):
         return UNKNOWN
-    keys, values = changes.get("keys") or {}, changes.get("values") or {}
+    keys, values = (
+        one or {} for one in arguments(changes or {}, place, optional=("keys", "values"))
+    )
+    names = {name: name if keys.get(name) is None else keys[name] for name in found or {}}
+    if len(set(names.values())) < len(names):
+        raise TemplateFault("two keys would be the same", place)
 
     def new(value: Any) -> Any:
         return values.get(value, value) if isinstance(value, (str, int, float, bool)) else value
 
-    return {keys.get(name, name): new(value) for name, value in (found or {}).items()}
+    return {names[name]: new(value) for name, value in (found or {}).items()}
 
 
 def choose(resolver: Resolver, raw: Any, place: str) -> Any:
@@ -445,9 +464,13 @@ def without(resolver: Resolver, raw: Any, place: str) -> Any:
     """`filter`: a list without some values."""
     if not isinstance(raw, list) or len(raw) != 2:
         raise TemplateFault("it needs values and a list", place)
-    values, items = resolver.items(raw[0], place), resolver.items(raw[1], place)
-    if UNKNOWN in (values, items):
+    values, items = resolver.items(raw[0], place), resolver.value(raw[1], place)
+    if has_unknown([values, items]):
         return UNKNOWN
+    if items is None:
+        return None
+    if not isinstance(items, list):
+        raise TemplateFault("it must be a list", place)
     resolver.count(len(values) * len(items), place)
     return [one for one in items if one not in values]
 
@@ -456,29 +479,37 @@ def make_url(resolver: Resolver, raw: Any, place: str) -> Any:
     """A URL of its parts, each written as URLs want it."""
     names = ("scheme", "username", "password", "host", "port", "path", "query", "fragment")
     found = [resolver.value(one, place) for one in arguments(raw, place, optional=names)]
-    if UNKNOWN in found:
+    if has_unknown(found):
         return UNKNOWN
     scheme, user, password, host, port, path, query, fragment = found
+    if port not in (None, "") and not (str(port).isdecimal() and 0 < int(port) < 1 << 16):
+        raise TemplateFault("its port is none", place)
+    if ":" in str(scheme):
+        raise TemplateFault("its scheme has a colon", place)
     url = f"{scheme}:" if scheme else ""
     if host:
         who = quote(str(user), safe="") if user else ""
         who += f":{quote(str(password), safe='')}" if password else ""
         name = f"[{host}]" if ":" in str(host) and not str(host).startswith("[") else str(host)
-        url += f"//{who}{'@' if who else ''}{name}" + (f":{port}" if port else "")
+        url += f"//{who}{'@' if who else ''}{quote(name, safe='[]:')}" + (
+            f":{port}" if port else ""
+        )
+    elif scheme in uses_netloc and scheme:
+        url += "//"
     if path:
         url += ("" if str(path).startswith("/") or not host else "/") + quote(str(path))
-    url += f"?{urlencode(query)}" if query else ""
+    url += f"?{urlencode(query, safe='/')}" if query else ""
     return url + (f"#{quote(str(fragment))}" if fragment else "")
 
 
 def _concat(*, unique: bool) -> Function:
     def concat(resolver: Resolver, raw: Any, place: str) -> Any:
-        if not isinstance(raw, list):
-            raise TemplateFault("it needs lists", place)
-        lists = [resolver.items(one, place) for one in raw]
-        if UNKNOWN in lists:
+        lists = resolver.items(raw, place)
+        if lists is UNKNOWN or UNKNOWN in lists or (unique and has_unknown(lists)):
             return UNKNOWN
-        found = list(itertools.chain(*lists))
+        if any(not isinstance(one, list | None) for one in lists):
+            raise TemplateFault("it needs lists", place)
+        found = list(itertools.chain(*filter(None, lists)))
         resolver.count(len(found) ** 2 if unique else 0, place)
         return [one for at, one in enumerate(found) if not unique or one not in found[:at]]
 
@@ -490,7 +521,7 @@ def contains(resolver: Resolver, raw: Any, place: str) -> Any:
     if not isinstance(raw, list) or len(raw) != 2:
         raise TemplateFault("it needs a value and where to look for it", place)
     value, sequence = resolver.value(raw[0], place), resolver.value(raw[1], place)
-    return UNKNOWN if UNKNOWN in (value, sequence) else value in (sequence or [])
+    return UNKNOWN if has_unknown([value, sequence]) else value in (sequence or [])
 
 
 def yaql(resolver: Resolver, raw: Any, place: str) -> Any:

@@ -20,6 +20,7 @@ from stackd.functions import (
     Function,
     Resolver,
     as_text,
+    has_unknown,
     replaced,
 )
 
@@ -69,7 +70,7 @@ def join(resolver: Resolver, raw: Any, place: str) -> Any:
     if not isinstance(raw, list) or len(raw) != 2:
         raise TemplateFault("it needs a delimiter and a list of values", place)
     delimiter, items = resolver.text(raw[0], place), resolver.items(raw[1], place)
-    if UNKNOWN in (delimiter, items) or UNKNOWN in items:
+    if has_unknown([delimiter, items]):
         return UNKNOWN
     pieces = [text_of(one, place) for one in items]
     resolver.count(sum(map(len, pieces)) + len(pieces) * len(delimiter), place)
@@ -94,7 +95,7 @@ def substitute(resolver: Resolver, raw: Any, place: str) -> Any:
             value = own[name]
         else:
             value = (get_att if "." in name else ref)(resolver, name, place)
-        if value is UNKNOWN:
+        if has_unknown(value):
             return UNKNOWN
         pieces.append("" if value is NOTHING else text_of(value, place))
         resolver.count(len(pieces[-1]), place)
@@ -141,6 +142,8 @@ def find_in_map(resolver: Resolver, raw: Any, place: str) -> Any:
     if not isinstance(raw, list) or len(raw) != 3:
         raise TemplateFault("it needs the name of a mapping and two keys", place)
     name, *keys = (resolver.value(one, place) for one in raw)
+    if UNKNOWN in (name, *keys):
+        return UNKNOWN
     found = resolver.scope.mapping(str(name))
     for key in keys:
         if not isinstance(found, dict) or str(key) not in found:
@@ -189,7 +192,7 @@ def replace(resolver: Resolver, raw: Any, place: str) -> Any:
     if not isinstance(raw, list) or len(raw) != 2:
         raise TemplateFault("it needs a map of names and a text", place)
     names, text = resolver.value(raw[0], place), resolver.text(raw[1], place)
-    if UNKNOWN in (names, text) or UNKNOWN in names.values():
+    if has_unknown([names, text]):
         return UNKNOWN
     values = {str(name): text_of(one, place) for name, one in names.items()}
     resolver.count(len(values) * len(text), place)
@@ -231,6 +234,8 @@ def equals(resolver: Resolver, raw: Any, place: str) -> Any:
     if not isinstance(raw, list) or len(raw) != 2:
         raise TemplateFault("it needs two values", place)
     one, other = (resolver.value(value, place) for value in raw)
+    if has_unknown([one, other]):
+        return UNKNOWN
     return one == other or text_of(one, place) == text_of(other, place)
 
 

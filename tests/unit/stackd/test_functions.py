@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from stackd.expressions import Expressions
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.wanted import Design, Wanted
@@ -17,7 +18,11 @@ CASES = json.loads(Path(__file__).with_name("functions.json").read_text())
 
 def resolved(value: Any, version: str = "2018-08-31", **template: Any) -> Any:
     """A value in a template without anything else."""
-    design = Design(Wanted({"heat_template_version": version, **template}), {"OS::stack_name": "s"})
+    design = Design(
+        Wanted({"heat_template_version": version, **template}),
+        {"OS::stack_name": "s"},
+        evaluate=Expressions(),
+    )
     return design.value(value, "here")
 
 
@@ -68,6 +73,10 @@ def test_what_a_resource_will_tell_is_known_later() -> None:
         {"get_resource": "r"},
         {"str_replace": {"template": "x", "params": {"x": {"get_attr": ["r", "a"]}}}},
         {"list_join": [",", ["a", {"get_resource": "r"}]]},
+        {"list_join": [",", [{"=": {"id": {"get_resource": "r"}}}]]},
+        {"str_replace": {"template": "x", "params": {"x": [{"get_resource": "r"}]}}},
+        {"repeat": {"for_each": {"x": [{"get_resource": "r"}]}, "template": "a x"}},
+        {"make_url": {"query": {"id": {"get_resource": "r"}}}},
     ):
         assert resolved(value, resources=resources) is UNKNOWN
     with pytest.raises(TemplateFault, match="did you mean r"):
