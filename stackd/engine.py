@@ -37,6 +37,7 @@ from stackd.stacks import (
     INIT,
     RESOURCES,
     ROLLBACK,
+    SNAPSHOT,
     UPDATE,
 )
 from stackd.template import Definition
@@ -138,6 +139,7 @@ class Change(Look):
                 and not _is_at_it(row, revision)
                 and not _waits(row, revision)
                 and design.needs[name] <= settled
+                and not self._pauses(row, (current[one] for one in design.needs[name]))
             ):
                 await self._begin(design, definition, row)
         if design.resources.keys() <= settled:
@@ -148,6 +150,14 @@ class Change(Look):
             if not leaving:
                 await self._tell_again(design, current)
                 await self._complete(design)
+
+    def _pauses(self, row: Row | None, before: Iterable[Row]) -> bool:
+        """Whether a member of a group waits after those before it. A group that only grows does not, nor one in which nothing has changed."""
+        pause_s = self._stack["wanted"].get("pause_s")
+        if not pause_s or (row is None and self._stack["action"] != CREATE):
+            return False
+        since_us = max(self._stack["begun_us"], self._service.now_us() - pause_s * 1e6 + 1)
+        return any(one["updated_us"] >= since_us for one in before)
 
     async def _begin(self, design: Design, definition: Definition, row: Row | None) -> None:
         """Make a resource, or change the one that there is; what refuses it is the resource's failure."""
@@ -397,6 +407,8 @@ class Change(Look):
                 continue
             kind = kind_of(row["kind"], row["name"])
             try:
+                if row["deletion_policy"] == "Snapshot":
+                    await self._copy(kind, row)
                 async with self.writing() as db:
                     task = self._task(await self.current(db, row))
                     await kind.remove(task)
@@ -421,6 +433,24 @@ class Change(Look):
                     await self._settle(row, action=DELETE, status=FAILED, reason=error.message)
                 await self._conclude(FAILED, failure(DELETE, row, error.message))
                 return
+
+    async def _copy(self, kind: Kind, row: Row) -> None:
+        """An image or a backup that stays when it has gone. Raises Conflict until that is there, NotFound when the resource is not."""
+        if row["action"] == CREATE and row["status"] != COMPLETE:  # nothing was ever in it
+            return
+        if row["data"].get("copied") != self._stack["revision"]:
+            async with self.writing() as db:
+                task = self._task(await self.current(db, row))
+                await kind.act(task, SNAPSHOT)
+                data = {**task.data, "copied": self._stack["revision"]}
+                await rows.update(db, RESOURCES, row["id"], {"data": data})
+            row["data"], self._done = data, True
+        try:
+            is_copied = await kind.has_acted(self._task(row), SNAPSHOT)
+        except NotFound as error:
+            raise Refused("Failed", f"its snapshot has gone: {error.message}") from None
+        if not is_copied:
+            raise Conflict("Busy", "its snapshot is still being made")
 
     async def _forget(self, row: Row, *, stays: bool = False) -> None:
         """It has gone, or is nothing of this stack any more."""

@@ -10,6 +10,7 @@ import msgspec
 from core.rows import Row
 from stackd import stacks
 from stackd.fault import ODD, TemplateFault
+from stackd.functions import UNKNOWN
 from stackd.kinds.kind import Task
 from stackd.kinds.nested import Nested
 from stackd.kinds.table import properties_of
@@ -48,6 +49,7 @@ def within(service: Service, stack: Row, design: Design, name: str) -> tuple[Row
         environment = wanted.environment
         known = parsed(wanted.template).parameters  # others are refused when it is made
         given = {key: one for key, one in environment.parameters.items() if key in known}
+        later = [key for key, one in given.items() if one == shown(UNKNOWN)]
         environment = msgspec.structs.replace(environment, parameters=given)
         wanted = msgspec.structs.replace(wanted, files=files, environment=environment)
         inner = {
@@ -55,7 +57,9 @@ def within(service: Service, stack: Row, design: Design, name: str) -> tuple[Row
             "name": f"{stack['name']}-{name}",
             "wanted": msgspec.to_builtins(wanted),
         }
-        return inner, Design(wanted, stacks.facts_of(inner), evaluate=design.evaluate)
+        return inner, Design(
+            wanted, stacks.facts_of(inner), evaluate=design.evaluate, unknown=later
+        )
     except (TemplateFault, *ODD):
         return None
 

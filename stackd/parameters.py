@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 import msgspec
 
 from stackd.fault import TemplateFault
+from stackd.functions import UNKNOWN
 from stackd.pattern import fits
 from stackd.template import Template, nearest, section
 
@@ -46,18 +47,24 @@ def checked(template: Template) -> None:
 
 
 def values(
-    template: Template, given: Mapping[str, Any], defaults: Mapping[str, Any]
+    template: Template,
+    given: Mapping[str, Any],
+    defaults: Mapping[str, Any],
+    unknown: Collection[str] = (),
 ) -> dict[str, Any]:
     """The value of each parameter, in its own type. Raises TemplateFault for unknown, missing and wrong ones.
 
     `defaults` are those of an environment (`parameter_defaults`): names that the template does not have are nothing to it.
     """
-    unknown = sorted(given.keys() - template.parameters.keys())
-    if unknown:
-        text = f"The Parameter ({unknown[0]}) was not defined in template.{nearest(unknown[0], template.parameters)}"
+    others = sorted(given.keys() - template.parameters.keys())
+    if others:
+        text = f"The Parameter ({others[0]}) was not defined in template.{nearest(others[0], template.parameters)}"
         raise TemplateFault(text, kind="UnknownUserParameter")
-    found = {}
+    found: dict[str, Any] = {}
     for name, schema in template.parameters.items():
+        if name in unknown:
+            found[name] = UNKNOWN
+            continue
         value = given.get(name, defaults.get(name, schema.get("default")))
         if value is None:
             raise TemplateFault(

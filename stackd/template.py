@@ -54,7 +54,7 @@ class Definition(msgspec.Struct, frozen=True):
     properties: dict[str, Any] = {}
     metadata: dict[str, Any] = {}
     depends_on: tuple[str, ...] = ()
-    deletion_policy: str = "Delete"
+    deletion_policy: Any = "Delete"  # or a function, until a design has worked it out
     condition: Any = None
     update_policy: dict[str, Any] = {}
     external_id: Any = None
@@ -228,25 +228,26 @@ def _definition(name: str, value: Any, version: str) -> Definition:
     needs = [needs] if isinstance(needs, str) else needs
     if not isinstance(needs, list) or not all(isinstance(one, str) for one in needs):
         raise TemplateFault("it must be a name or a list of names", f"{place}.depends_on")
-    policy = str(raw.get("deletion_policy") or "Delete")
-    if policy.lower() not in POLICIES:
-        raise TemplateFault(
-            f'"{policy}" is none of Delete, Retain, Snapshot', f"{place}.deletion_policy"
-        )
-    if POLICIES[policy.lower()] == "Snapshot":
-        text = "Snapshot is not built: use Retain, and take a backup"
-        raise TemplateFault(text, f"{place}.deletion_policy", kind="NotSupported")
+    policy = raw.get("deletion_policy")
     return Definition(
         name,
         raw["type"],
         section(raw.get("properties"), f"{place}.properties"),
         section(raw.get("metadata"), f"{place}.metadata"),
         tuple(needs),
-        POLICIES[policy.lower()],
+        policy if isinstance(policy, dict) else policy_of(policy, f"{place}.deletion_policy"),
         raw.get("condition"),
         section(raw.get("update_policy"), f"{place}.update_policy"),
         raw.get("external_id"),
     )
+
+
+def policy_of(given: Any, place: str) -> str:
+    """A deletion policy by its one name. Raises TemplateFault."""
+    name = str(given or "Delete")
+    if name.lower() not in POLICIES:
+        raise TemplateFault(f'"{name[:80]}" is none of Delete, Retain, Snapshot', place)
+    return POLICIES[name.lower()]
 
 
 def _output(name: str, value: Any, version: str) -> Output:

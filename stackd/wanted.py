@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
 import msgspec
@@ -12,10 +12,10 @@ from core.rows import Row
 from stackd import graph, parameters
 from stackd.environment import Environment, merged
 from stackd.fault import ODD, TemplateFault
-from stackd.functions import UNKNOWN, Evaluate, Resolver, part_of
+from stackd.functions import UNKNOWN, Evaluate, Resolver, has_unknown, part_of
 from stackd.languages import dialect_of, facts_in, parsed
 from stackd.rights import Admins
-from stackd.template import Definition, Template, loaded, measure, nearest
+from stackd.template import Definition, Template, loaded, measure, nearest, policy_of
 
 EXPORT_CHARS_MAX = 255
 FAILURES = (
@@ -47,6 +47,10 @@ class Wanted(msgspec.Struct, frozen=True):
     removers: Admins = ()  # one who has it deleted
     hiders: Admins = ()  # one whose hidden values it may hold
     secrets: tuple[str, ...] = ()  # values of hidden parameters around it, which are in it by then
+    pause_s: float = (
+        0  # of a group: after a member was made or changed, before those that wait for it
+    )
+    facade: dict[str, Any] = {}  # of the resource that it is in the stack around it
 
 
 def received(body: Mapping[str, Any], former: Wanted | None = None) -> Wanted:
@@ -125,16 +129,16 @@ def _without_expressions(expression: str, data: Any, place: str) -> Any:
 class Design:
     """A checked template with the values of its parameters: the scope in which its functions work. Raises TemplateFault.
 
-    `facts` has OS::stack_name and its kin, `above` the definition of the resource that this stack is in its parent.
+    `facts` has OS::stack_name and its kin; `unknown` are parameters whose values nobody knows yet.
     """
 
     def __init__(
         self,
         wanted: Wanted,
         facts: Facts,
-        above: Definition | None = None,
         *,
         evaluate: Evaluate = _without_expressions,
+        unknown: Collection[str] = (),
     ) -> None:
         self.evaluate = evaluate
         self.template: Template = parsed(wanted.template)
@@ -143,10 +147,10 @@ class Design:
         self._secrets = wanted.secrets
         self.region = wanted.region
         self.known: dict[str, Known] = {}
-        self._files, self._above = wanted.files, above
+        self._files, self._facade = wanted.files, wanted.facade
         parameters.checked(self.template)
         given, defaults = wanted.environment.parameters, wanted.environment.parameter_defaults
-        self.parameters = parameters.values(self.template, given, defaults)
+        self.parameters = parameters.values(self.template, given, defaults, unknown)
         self._facts = facts_in(self.version, facts, wanted.region)
         self._imports, self.imported_names = wanted.imports, set[str]()
         dialect = dialect_of(self.version)
@@ -160,11 +164,23 @@ class Design:
             for name, one in self.template.resources.items()
             if one.condition is None or self.holds(one.condition, f"resources.{name}.condition")
         }
+        self.resources = {name: self._with_policy(one) for name, one in self.resources.items()}
         every = self.template.resources
         kinds = {name: self.environment.type_of(name, one.type) for name, one in every.items()}
         self.needs = graph.needs_of(every, self._resources_in)
         self.needs = graph.implied(every, kinds, self.needs)
         self.needs = {name: self.needs[name] & self.resources.keys() for name in self.resources}
+
+    def _with_policy(self, one: Definition) -> Definition:
+        """Its deletion policy may be a function of parameters."""
+        if isinstance(one.deletion_policy, str):
+            return one
+        place = f"resources.{one.name}.deletion_policy"
+        if any(self._resources_in(one.deletion_policy)):
+            raise TemplateFault("it cannot be asked of a resource", place)
+        told = self.value(one.deletion_policy, place)
+        policy = policy_of(None if told is UNKNOWN else told, place)
+        return msgspec.structs.replace(one, deletion_policy=policy)
 
     def _resources_in(self, raw: Any) -> Iterator[str]:
         named = dialect_of(self.version).names_in(raw)
@@ -187,6 +203,10 @@ class Design:
     def value(self, raw: Any, place: str) -> Any:
         """A value without functions; UNKNOWN what depends on resources that are not there yet. Raises TemplateFault."""
         return self._resolver.value(raw, place)
+
+    def is_function(self, raw: Mapping[str, Any]) -> bool:
+        """Whether an object calls one."""
+        return len(raw) == 1 and next(iter(raw)) in dialect_of(self.version).functions
 
     def holds(self, raw: Any, place: str) -> bool:
         """Whether a condition does."""
@@ -233,6 +253,8 @@ class Design:
     def reference(self, name: str) -> Any:
         """See `functions.Scope`."""
         self._check(name)
+        if name not in self.resources:  # its condition does not hold
+            return None
         found = self.known.get(name)
         return UNKNOWN if found is None else found.reference
 
@@ -241,7 +263,7 @@ class Design:
         self._check(name)
         found = self.known.get(name)
         if found is None:
-            return UNKNOWN
+            return UNKNOWN if name in self.resources else None
         failures = found.attributes.get(FAILURES, {})
         if path and path[0] in failures:
             raise TemplateFault(f"Error in {name} output {path[0]}: {failures[path[0]]}")
@@ -291,7 +313,7 @@ class Design:
 
     def facade(self, name: str) -> Any:
         """See `functions.Scope`."""
-        return None if self._above is None else getattr(self._above, name, None)
+        return self._facade.get(name)
 
     def exported(self) -> dict[str, Any]:
         """What other stacks will find, by name; UNKNOWN what is not known yet. Raises TemplateFault."""
@@ -323,4 +345,4 @@ class Design:
         except ODD as error:
             self.failures[name] = f"it is not of the form that it must have ({error!r})"[:255]
             return None
-        return None if found is UNKNOWN else found
+        return None if has_unknown(found) else found

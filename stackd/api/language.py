@@ -88,24 +88,19 @@ class Language:
         try:
             wanted = msgspec.structs.replace(received(call.body), region=self._service.region)
             template = parsed(wanted.template)
-            given = {
-                **{name: _stand_in(one) for name, one in template.parameters.items()},
-                **wanted.environment.parameters,
-            }
-            environment = wanted.environment.__class__(
-                given, wanted.environment.parameter_defaults, wanted.environment.resource_registry
-            )
+            given = {**wanted.environment.parameter_defaults, **wanted.environment.parameters}
+            unknown = [
+                name
+                for name, one in template.parameters.items()
+                if given.get(name, one.get("default")) is None
+            ]
             facts_row = {
                 "name": "validated",
                 "id": NOBODY,
                 "project_id": call.identity.project_id,
             }
             facts = stacks.facts_of(facts_row)
-            design = Design(
-                msgspec.structs.replace(wanted, environment=environment),
-                facts,
-                evaluate=Expressions(),
-            )
+            design = Design(wanted, facts, evaluate=Expressions(), unknown=unknown)
             check(design)
         except TemplateFault as error:
             raise invalid(error) from None
@@ -325,20 +320,6 @@ def _constraint(one: Mapping[str, Any]) -> dict[str, Any]:
             if (one.get(kind) or {}).get(end) is not None:
                 found[f"{end.title()}{suffix}"] = one[kind][end]
     return found
-
-
-def _stand_in(schema: dict[str, Any]) -> Any:
-    """A value for a parameter that a validation is not given."""
-    if schema.get("default") is not None:
-        return schema["default"]
-    for constraint in schema.get("constraints") or ():
-        if constraint.get("allowed_values"):
-            return constraint["allowed_values"][0]
-        if constraint.get("range"):
-            return constraint["range"].get("min", constraint["range"].get("max"))
-    return {"number": 0, "boolean": False, "json": {}, "comma_delimited_list": []}.get(
-        str(schema.get("type")), ""
-    )
 
 
 def _in_amazon_words(

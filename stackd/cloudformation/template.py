@@ -22,9 +22,9 @@ NOT_BUILT = frozenset({"Hooks", "Rules", "Transform"})
 NAME = re.compile(r"[A-Za-z0-9]{1,255}")
 PARTS = frozenset(
     {"Condition", "DeletionPolicy", "DependsOn", "Description", "Metadata", "Properties", "Type"}
-    | {"UpdateReplacePolicy"}
+    | {"UpdatePolicy", "UpdateReplacePolicy"}
 )
-PARTS_NOT_BUILT = frozenset({"CreationPolicy", "UpdatePolicy"})
+PARTS_NOT_BUILT = frozenset({"CreationPolicy"})
 TYPES = {
     "Boolean": "boolean",
     "CommaDelimitedList": "comma_delimited_list",
@@ -166,6 +166,7 @@ def _definition(name: str, value: Any, version: str) -> Definition:
         tuple(needs),
         _policy(raw, place),
         raw.get("Condition"),
+        section(raw.get("UpdatePolicy"), f"{place}.UpdatePolicy"),
     )
 
 
@@ -174,9 +175,13 @@ def _policy(raw: Mapping[str, Any], place: str) -> str:
     own = str(raw.get("DeletionPolicy") or "Delete")
     other = str(raw.get("UpdateReplacePolicy") or own)
     for one in (own, other):
-        if one not in {"Delete", "Retain"}:
-            known = one in {"RetainExceptOnCreate", *POLICIES.values()}
-            text = f"{one} is not built" if known else f'"{one[:40]}" is neither Delete nor Retain'
+        if one not in POLICIES.values():
+            known = one == "RetainExceptOnCreate"
+            text = (
+                f"{one} is not built"
+                if known
+                else f'"{one[:40]}" is none of Delete, Retain, Snapshot'
+            )
             raise TemplateFault(text, place, kind="NotSupported" if known else "ValidationError")
     if other != own:
         text = "an UpdateReplacePolicy other than the DeletionPolicy is not built"

@@ -84,6 +84,10 @@ class Translated(Kind):
             self._native(found)
         return found
 
+    def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
+        """See `Kind`."""
+        return self.native.can_be_copied(properties)
+
     def inside(self, task: Task) -> Task:
         """The native type's view of a resource; what it keeps is kept."""
         found = Task(task.service, task.stack, task.row, self._native(task.properties))

@@ -199,6 +199,11 @@ class Kind:
             if before.get(name) != after.get(name)
         }
 
+    def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
+        """Whether the action SNAPSHOT keeps all that it holds: then it may have that deletion policy."""
+        del properties
+        return False
+
     async def prepare(self, task: Task) -> None:
         """What takes time before it is made, outside any transaction: into `task.data`."""
 

@@ -6,6 +6,7 @@ A nested stack is a stack with an owner. It is worked on by the job of the outer
 from __future__ import annotations
 
 import itertools
+import re
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
@@ -19,16 +20,32 @@ from stackd.environment import Environment
 from stackd.expressions import Expressions
 from stackd.fault import TemplateFault
 from stackd.functions import RESULT_CHARS_MAX, UNKNOWN, attributes_in, weight
-from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Kind, Property, Task
+from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Kind, Property, Task, fitted
 from stackd.languages import parsed
 from stackd.template import GUESS, VERSION, VERSIONS, loaded, section
 from stackd.wanted import FAILURES, MEMBERS, REFERENCE, Design, Wanted, secrets_of
 
 GROUP_MAX = 1000
 SOURCES = "OS::sources"  # a property of ours: by what files and environment are known
+FACADE = "OS::facade"  # another: what the stack within may ask of the resource that it is
 POLICY = "OS::update_policy"  # another: how many members of a group are made or changed at a time
 MEMBER = {"type": NEEDED_TEXT, "properties": Property("map"), "metadata": Property("map")}
 ROLLING, BATCH = "rolling_update", "batch_create"
+BATCHES = Property(
+    "map",
+    change=IN_PLACE,
+    parts={
+        "max_batch_size": Property("integer", least=1),
+        "min_in_service": Property("integer", least=0),
+        "pause_time": Property("number", least=0, description="seconds"),
+    },
+)
+AMAZONS = {
+    "MaxBatchSize": "max_batch_size",
+    "MinInstancesInService": "min_in_service",
+    "PauseTime": "pause_time",
+}
+DURATION = re.compile(r"PT(?:(\d{1,9})H)?(?:(\d{1,9})M)?(?:(\d{1,9})S)?")
 
 
 class Nested(Kind):
@@ -189,6 +206,8 @@ class Nested(Kind):
             admins=above.admins,
             secrets=secrets_of(above),
             hiders=above.hiders,
+            facade={"metadata": {}, "deletion_policy": "Delete", "update_policy": {}}
+            | task.properties.get(FACADE, {}),
         )
 
 
@@ -250,7 +269,9 @@ class File(Nested):
         if name not in files:
             raise TemplateFault(f'the template "{name}" is not among the files')
         given = {
-            key: one for key, one in task.properties.items() if one is not None and key != SOURCES
+            key: one
+            for key, one in task.properties.items()
+            if one is not None and key not in {SOURCES, FACADE}
         }
         return self._inside(task, loaded(files[name]), given)
 
@@ -311,7 +332,8 @@ class ResourceGroup(Nested):
         above = stacks.wanted_of(task.stack["wanted"]).template
         version = above.get(VERSION, VERSIONS[-1])
         template = {"heat_template_version": version, "resources": resources}
-        return self._inside(task, template, {})
+        pause_s = (policy or {}).get("pause_time") or 0
+        return msgspec.structs.replace(self._inside(task, template, {}), pause_s=pause_s)
 
     async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
         """Those that are to go for good are told by their names, or by what stands for them."""
@@ -379,26 +401,33 @@ class ResourceChain(ResourceGroup):
         return found
 
 
-def checked_policy(given: Any, place: str) -> dict[str, dict[str, int]]:
-    """An update policy of a group. Raises TemplateFault."""
-    found: dict[str, dict[str, int]] = {}
+def checked_policy(given: Any, place: str) -> dict[str, Any]:
+    """An update policy of a group, in Heat's own words. Raises TemplateFault."""
+    found = {}
     for name, one in section(given, place).items():
-        if name not in {ROLLING, BATCH}:
+        said = one or {}
+        if name in {"RollingUpdate", "AutoScalingRollingUpdate"}:
+            told = section(said, f"{place}.{name}")
+            said = {AMAZONS.get(part, part): _seconds(value) for part, value in told.items()}
+        elif name not in {ROLLING, BATCH}:
             raise TemplateFault(f"{name} is not built", place, kind="NotSupported")
-        found[name] = {}
-        for part, value in section(one, f"{place}.{name}").items():
-            if part == "pause_time" and value:
-                raise TemplateFault("pause_time is not built", f"{place}.{name}", "NotSupported")
-            if part not in {"max_batch_size", "min_in_service", "pause_time"}:
-                raise TemplateFault(f'"{part}" is not a part of it', f"{place}.{name}")
-            found[name][part] = int(value or 0)
+        found[BATCH if name == BATCH else ROLLING] = fitted(BATCHES, said, f"{place}.{name}")
     return found
+
+
+def _seconds(value: Any) -> Any:
+    """Those of a duration as ISO 8601 has it; anything else stays what it is."""
+    found = DURATION.fullmatch(value) if isinstance(value, str) else None
+    if found is None:
+        return value
+    hours, minutes, seconds = (int(one or 0) for one in found.groups())
+    return (hours * 60 + minutes) * 60 + seconds
 
 
 def batch_size(policy: Mapping[str, int], count: int) -> int:
     """How many of so many may be worked on at a time. Pure."""
-    free = count - policy.get("min_in_service", 0)
-    return max(1, min(policy.get("max_batch_size", 1), free))
+    free = count - (policy.get("min_in_service") or 0)
+    return max(1, min(policy.get("max_batch_size") or 1, free))
 
 
 def _numbered(value: Any, mark: str, number: str) -> Any:

@@ -17,7 +17,7 @@ from stackd import stacks
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
-from stackd.kinds.nested import GROUP_MAX, ROLLING, ResourceGroup, checked_policy
+from stackd.kinds.nested import BATCHES, GROUP_MAX, ROLLING, ResourceGroup
 from stackd.kinds.waiting import Handle
 
 AMAZON_GROUP = "AWS::AutoScaling::AutoScalingGroup"
@@ -33,7 +33,7 @@ class AutoScalingGroup(ResourceGroup):
         "max_size": Property("integer", required=True, change=IN_PLACE),
         "desired_capacity": Property("integer", change=IN_PLACE),
         "cooldown": Property("integer", default=0, change=IN_PLACE),
-        "rolling_updates": Property("map", change=IN_PLACE),
+        "rolling_updates": BATCHES,
     }
     attributes: ClassVar = {
         "current_size": "",
@@ -53,9 +53,6 @@ class AutoScalingGroup(ResourceGroup):
             raise TemplateFault(
                 f"MinSize can not be greater than MaxSize, nor that than {GROUP_MAX}", place
             )
-        if found["rolling_updates"] is not None:
-            policy = checked_policy({ROLLING: found["rolling_updates"]}, place)
-            found["rolling_updates"] = policy[ROLLING]
         wanted = found["desired_capacity"]
         if wanted is not None and not least <= wanted <= most:
             raise TemplateFault("DesiredCapacity must be between MinSize and MaxSize", place)

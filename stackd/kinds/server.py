@@ -172,6 +172,10 @@ class Server(ApiKind):
             found["networks"] = REPLACE
         return found
 
+    def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
+        """By an image, unless it boots from a volume."""
+        return bool(properties["image"])
+
     async def create(self, task: Task) -> str:
         """Ask for it, with everything by id."""
         given = task.properties

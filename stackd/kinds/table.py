@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 from core.rows import Row
 from stackd.environment import is_template
 from stackd.fault import TemplateFault
-from stackd.functions import NOTHING, attributes_in
+from stackd.functions import NOTHING, UNKNOWN, attributes_in
 from stackd.kinds import (
     alarm,
     amazon_compute,
@@ -32,7 +32,7 @@ from stackd.kinds import (
 from stackd.kinds.api import ApiKind
 from stackd.kinds.kind import Kind, Property, Task
 from stackd.stacks import CHECK
-from stackd.template import nearest
+from stackd.template import nearest, section
 from stackd.wanted import Design
 
 KINDS: Mapping[str, Kind] = {
@@ -109,11 +109,24 @@ def properties_of(design: Design, name: str) -> tuple[str, Kind, dict[str, Any]]
             {"id": design.value(definition.external_id, place), "kind": target},
         )
     given = _given(design, name)
+    if given is None:
+        return target, kind, dict.fromkeys(kind.properties, UNKNOWN)
     found = kind.checked(given, f"{place}.properties")
+    if definition.deletion_policy == "Snapshot" and not kind.can_be_copied(found):
+        text = (
+            '"Snapshot" deletion policy not supported: it is for volumes, and servers with an image'
+        )
+        raise TemplateFault(text, f"{place}.deletion_policy")
     if isinstance(kind, nested.Stack):
         kind.check(found, design.region)
     if isinstance(kind, nested.Nested):  # it changes with what it is made of, too
         found[nested.SOURCES] = design.sources
+        if definition.metadata or definition.deletion_policy != "Delete":
+            metadata = design.value(definition.metadata, f"{place}.metadata")
+            found[nested.FACADE] = {
+                "metadata": metadata,
+                "deletion_policy": definition.deletion_policy,
+            }
     if definition.update_policy:
         if not isinstance(kind, nested.ResourceGroup):
             text = f"update_policy is not built for {target}"
@@ -123,10 +136,14 @@ def properties_of(design: Design, name: str) -> tuple[str, Kind, dict[str, Any]]
     return target, kind, found
 
 
-def _given(design: Design, name: str) -> dict[str, Any]:
-    """A resource's properties without functions. Raises TemplateFault, for a parameter that is none in Heat's own words."""
+def _given(design: Design, name: str) -> dict[str, Any] | None:
+    """A resource's properties without functions; None when not even their names are known. Raises TemplateFault, for a parameter that is none in Heat's own words."""
     found, place = {}, f"resources.{name}.properties"
-    for key, raw in design.resources[name].properties.items():
+    given = design.resources[name].properties
+    if design.is_function(given):
+        whole = design.value(given, place)
+        return None if whole is UNKNOWN else section(whole, place)
+    for key, raw in given.items():
         try:
             found[key] = design.value(raw, f"{place}.{key}")
         except TemplateFault as error:

@@ -69,6 +69,11 @@ class Volume(ApiKind):
         "metadata_values": "metadata",
     }
 
+    def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
+        """By a backup."""
+        del properties
+        return True
+
     async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Its image by name as well."""
         found = await super().body(task, properties)
