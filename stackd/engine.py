@@ -129,7 +129,9 @@ class Change(Look):
         settled = {
             name
             for name, row in current.items()
-            if row["status"] == COMPLETE and row["revision"] == revision
+            if row["status"] == COMPLETE
+            and row["revision"] == revision
+            and not _waits(row, revision)
         }
         design.know(current[name] for name in settled)
         for name, definition in design.resources.items():
@@ -182,7 +184,11 @@ class Change(Look):
             other = row is None or is_new or is_broken(row) or row["kind"] != target
             if not is_new and await self._is_held("pre-update", fresh, row):  # changed or not
                 return
-            if row is not None and not other and REPLACE not in changes.values():
+            is_same = not other and REPLACE not in changes.values()
+            if not is_new and (action := design.restricted(name, changes, is_same=is_same)):
+                text = f"ResourceActionRestricted: {action} is restricted for resource."
+                raise Refused("ResourceActionRestricted", text)
+            if row is not None and is_same:
                 await self._update(kind, row, fresh, properties, changes)
             elif row is None or await self._gives_room(row):
                 await self._create(kind, fresh, row)
@@ -197,14 +203,17 @@ class Change(Look):
             log.warning("%s of %s: %r", name, self._stack["name"], error)
             await self._refused(fresh, row, f"its properties are not of the form that {target} has")
 
+    def _has_hook(self, name: str, hook: str) -> bool:
+        environment = stacks.wanted_of(self._stack["wanted"]).environment
+        return hook in environment.said_of(name, "hooks")
+
     async def _is_held(self, hook: str, fresh: Row, row: Row | None) -> bool:
         """Whether a resource waits until its user clears a hook: by a signal that says `unset_hook`."""
-        environment = stacks.wanted_of(self._stack["wanted"]).environment
         asked, data = [hook, self._stack["revision"]], {} if row is None else row["data"]
-        if hook not in environment.hooks_of(fresh["name"]) or data.get("cleared") == asked:
+        if not self._has_hook(fresh["name"], hook) or data.get("cleared") == asked:
             return False
         if data.get("hook") != asked:
-            text = f"{hook[4:].upper()} paused until Hook {hook} is cleared"
+            text = _paused(hook)
             async with self.writing() as db:
                 if row is None:
                     row = {**fresh, "action": INIT, "status": COMPLETE, "revision": 0}
@@ -369,14 +378,25 @@ class Change(Look):
         task = self._task(row)
         try:
             if row["action"] == DELETE:
-                if await kind.is_gone(task):
+                if await kind.is_gone(task) and not await self._is_held("post-delete", row, row):
                     await self._forget(row)
                 return
             if not await kind.is_ready(task):
                 return
             told = await kind.tell(task)
-            reference = kind.reference({**row, "attributes": told})
-            await self._settle(row, status=COMPLETE, attributes=told, reference=reference)
+            reference, hook = (
+                kind.reference({**row, "attributes": told}),
+                f"post-{row['action'].lower()}",
+            )
+            data = {} if reference is None else {"reference": reference}
+            if is_held := self._has_hook(row["name"], hook):
+                data |= {"hook": [hook, self._stack["revision"]], "cleared": None}
+            async with self.writing() as db:
+                await self._settle(row, status=COMPLETE, attributes=told, more=data)
+                if is_held:
+                    await stacks.note(
+                        db, self._service, self._stack, {**row, "reason": _paused(hook)}
+                    )
         except Refused as error:
             await self._settle(row, status=FAILED, reason=error.message)
         except Unavailable as error:
@@ -546,11 +566,17 @@ class Change(Look):
         return True
 
 
+def _paused(hook: str) -> str:
+    return f"{hook.partition('-')[2].upper()} paused until Hook {hook} is cleared"
+
+
 def _waits(row: Row | None, revision: int) -> bool:
-    """Whether a resource is still held by a hook before it is made or changed: nothing of it needs to be worked out again."""
+    """Whether a resource is still held by a hook before or after it is made or changed: nothing of it needs to be worked out again."""
     data = {} if row is None else row["data"]
     asked = data.get("hook") or ["", 0]
-    return asked[0] != "pre-delete" and asked[1] == revision and data.get("cleared") != asked
+    return (
+        not asked[0].endswith("-delete") and asked[1] == revision and data.get("cleared") != asked
+    )
 
 
 def _is_at_it(row: Row | None, revision: int) -> bool:

@@ -7,12 +7,13 @@ resource.
 from __future__ import annotations
 
 import fnmatch
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Any
 
 import msgspec
 
 from stackd.fault import TemplateFault
+from stackd.parameters import converted
 from stackd.template import loaded, nearest, section
 
 SECTIONS = frozenset(
@@ -21,7 +22,10 @@ SECTIONS = frozenset(
 )
 REGISTRY_MAX = 1000  # entries, and as many for single resources
 STEPS_MAX = 10  # from a type to what stands for it
-HOOKS = ("pre-create", "pre-update", "pre-delete")
+HOOKS = ("pre-create", "pre-update", "pre-delete", "post-create", "post-update", "post-delete")
+SAID = {"hooks": HOOKS, "restricted_actions": ("update", "replace")}  # of a resource
+STRATEGIES = "parameter_merge_strategies"
+OVERWRITE, MERGE, DEEP = "overwrite", "merge", "deep_merge"
 TEMPLATES = (".yaml", ".yml", ".template", ".json")
 
 
@@ -47,14 +51,14 @@ class Environment(msgspec.Struct, frozen=True):
             seen.append(found)
         return seen[-1]
 
-    def hooks_of(self, name: str) -> set[str]:
-        """Before what of a resource its stack waits until somebody says that it may go on."""
+    def said_of(self, name: str, key: str) -> set[str]:
+        """A resource's `hooks`, at which its stack waits until somebody says that it may go on, or its `restricted_actions`."""
         own = section(self.resource_registry.get("resources"), "resource_registry.resources")
         return {
             hook
             for pattern, one in own.items()
             if fnmatch.fnmatchcase(name, pattern) and isinstance(one, dict)
-            for hook in _hooks(one)
+            for hook in _listed(one, key)
         }
 
     def within(self, name: str) -> dict[str, Any]:
@@ -67,23 +71,21 @@ class Environment(msgspec.Struct, frozen=True):
         return {**self.resource_registry, "resources": inner}
 
 
-def _hooks(one: Mapping[str, Any]) -> list[str]:
-    found = one.get("hooks") or []
+def _listed(one: Mapping[str, Any], key: str) -> list[str]:
+    found = one.get(key) or []
     return [found] if isinstance(found, str) else list(found)
 
 
 def _check_resources(own: Mapping[str, Any]) -> None:
-    """Raise TemplateFault for what is said of resources, and of those within them, and is not built."""
+    """Raise TemplateFault for what is said of resources, and of those within them, and is nothing."""
     for name, one in own.items():
         if not isinstance(one, dict):
             continue
-        if "restricted_actions" in one:
-            text = "restricted_actions are not built"
-            raise TemplateFault(text, f"environment.{name}", kind="NotSupported")
-        for hook in _hooks(one):
-            if hook not in HOOKS:
-                text = f'"{hook}" is none of the hooks that are built: {", ".join(HOOKS)}'
-                raise TemplateFault(text, f"environment.{name}", kind="InvalidEnvironment")
+        for key, known in SAID.items():
+            for word in _listed(one, key):
+                if word not in known:
+                    text = f'"{word}" is none of the {key}: {", ".join(known)}'
+                    raise TemplateFault(text, f"environment.{name}", kind="InvalidEnvironment")
         _check_resources(one)
 
 
@@ -107,8 +109,71 @@ def is_template(kind: str) -> bool:
     return kind.endswith(TEMPLATES)
 
 
-def merged(given: Any, names: Sequence[str], files: Mapping[str, str]) -> Environment:
-    """One environment of those in files, in their order, and the one in the request, which counts most. Raises TemplateFault."""
+class _Merger:
+    """Values of parameters in several files, each by its strategy. `type_of` tells the type of a parameter, if any template has it."""
+
+    def __init__(self, type_of: Callable[[str], str | None]) -> None:
+        self._type_of = type_of
+        self._chosen: dict[str, str] = {}
+
+    def merge(
+        self, held: dict[str, Any], new: Mapping[str, Any], strategies: Mapping[str, Any]
+    ) -> None:
+        """Take in the values of one file. Raises TemplateFault."""
+        for name, value in new.items():
+            how = strategies.get(name, self._chosen.get(name, strategies.get("default", OVERWRITE)))
+            if self._chosen.setdefault(name, how) != how:
+                text = f"Conflicting merge strategy '{how}' for parameter '{name}'."
+                raise TemplateFault(text, kind="ConflictingMergeStrategyForParam")
+            if how == OVERWRITE or held.get(name) is None:
+                held[name] = value
+            elif value is not None:
+                held[name] = self._both(name, held[name], value, is_deep=how == DEEP)
+
+    def is_merged(self, name: str) -> bool:
+        """Whether a value is made of several."""
+        return self._chosen.get(name, OVERWRITE) != OVERWRITE
+
+    def _both(self, name: str, old: Any, new: Any, *, is_deep: bool) -> Any:
+        kind = self._type_of(name)
+        if kind is None:
+            return new
+        if kind == "boolean":
+            text = f"Invalid merge strategy 'merge' for parameter '{name}'."
+            raise TemplateFault(text, kind="InvalidMergeStrategyForParam")
+        old, new = (converted({"type": kind}, one, f"environment.{name}") for one in (old, new))
+        if kind == "number":
+            return old + new
+        if isinstance(old, dict) and isinstance(new, dict) and not is_deep:
+            return old | {key: one for key, one in new.items() if one is not None}
+        return _joined(old, new)
+
+
+def _joined(old: Any, new: Any) -> Any:
+    """Texts and lists one after the other, and so within objects; of anything else the later one."""
+    if isinstance(old, dict) and isinstance(new, dict):
+        return old | {
+            key: _joined(old.get(key), one) for key, one in new.items() if one is not None
+        }
+    return old + new if isinstance(new, (str, list)) and type(old) is type(new) else new
+
+
+def _strategies(environment: Mapping[str, Any]) -> dict[str, Any]:
+    found = section(environment.get(STRATEGIES), f"environment.{STRATEGIES}")
+    for name, how in found.items():
+        if how not in (OVERWRITE, MERGE, DEEP):
+            text = f"it is none of {OVERWRITE}, {MERGE}, {DEEP}"
+            raise TemplateFault(text, f"environment.{STRATEGIES}.{name}", "InvalidEnvironment")
+    return found
+
+
+def merged(
+    given: Any, names: Sequence[str], files: Mapping[str, str], type_of: Callable[[str], str | None]
+) -> Environment:
+    """One environment of those in files, in their order, and the one in the request. Raises TemplateFault.
+
+    That one counts most, but for values that strategies have merged: clients send it beside the files, as they would have merged these.
+    """
     every = []
     for name in reversed(
         dict.fromkeys(reversed(names))
@@ -119,15 +184,29 @@ def merged(given: Any, names: Sequence[str], files: Mapping[str, str]) -> Enviro
     is_text = isinstance(given, str)
     every.append(loaded(given, "environment", may_be_empty=True) if is_text else given or {})
     found: dict[str, Any] = {}
-    for one in every:
-        for name, value in section(one, "environment").items():
+    merger = _Merger(type_of)
+    for number, one in enumerate(every, 1):
+        strategies = _strategies(section(one, "environment"))
+        for name, value in one.items():
             if name not in SECTIONS:
                 text = f'environment has wrong section "{name}"{nearest(name, SECTIONS)}'
                 raise TemplateFault(text, kind="InvalidEnvironment")
-            if not value:
+            if not value or name == STRATEGIES:
                 continue
+            if name == "event_sinks":
+                raise TemplateFault(f"{name} are not built", "environment")
             if name == "encrypted_param_names":
                 found[name] = [*found.get(name, []), *value]
+            elif name in {"parameters", "parameter_defaults"}:
+                held, new = found.setdefault(name, {}), section(value, f"environment.{name}")
+                if number < len(every):
+                    merger.merge(held, new, strategies)
+                else:
+                    held |= {
+                        key: own
+                        for key, own in new.items()
+                        if key not in held or not merger.is_merged(key)
+                    }
             else:
                 found[name] = found.get(name, {}) | section(value, f"environment.{name}")
     registry = found.get("resource_registry", {})
@@ -135,7 +214,4 @@ def merged(given: Any, names: Sequence[str], files: Mapping[str, str]) -> Enviro
     if max(len(registry), len(own)) > REGISTRY_MAX:
         raise TemplateFault(f"it has more than {REGISTRY_MAX} entries", "resource_registry")
     _check_resources(own)
-    for name in ("event_sinks", "parameter_merge_strategies"):
-        if found.pop(name, None):
-            raise TemplateFault(f"{name} are not built", "environment")
     return Environment(**found)

@@ -99,11 +99,11 @@ class Look:
         minutes = self._stack["timeout_min"] or TIMEOUT_MIN
         return bool(self._service.now_us() > self._stack["begun_us"] + minutes * 60_000_000)
 
-    async def _settle(self, row: Row, *, reference: Any = None, **columns: Any) -> None:
-        """What has come of something that had begun; `reference`: how others name it from now on."""
+    async def _settle(self, row: Row, *, more: Row | None = None, **columns: Any) -> None:
+        """What has come of something that had begun; `more` is added to its data."""
         async with self.writing() as db:
-            if reference is not None:
-                columns["data"] = {**(await self.current(db, row))["data"], "reference": reference}
+            if more:
+                columns["data"] = {**(await self.current(db, row))["data"], **more}
             row |= {**columns, "updated_us": self._service.now_us()}
             changed = {**columns, "updated_us": row["updated_us"]}
             await rows.update(db, RESOURCES, row["id"], changed)

@@ -48,7 +48,10 @@ def changes(design: Design, held: Iterable[Row]) -> dict[str, list[dict[str, Any
         check_external(target, row)
         told |= {"physical_resource_id": row["physical_id"], "resource_id": row["id"]}
         other = kind.change(row["properties"], after)
-        if row["kind"] != target or is_broken(row) or REPLACE in other.values():
+        is_same = row["kind"] == target and not is_broken(row) and REPLACE not in other.values()
+        if row["physical_id"] and (action := design.restricted(name, other, is_same=is_same)):
+            told["restricted"] = action  # the update fails there
+        if not is_same:
             found[REPLACED].append({**told, "properties": shown(after), "because": sorted(other)})
             continue
         design.know([row])

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import contextlib
+import functools
 import hashlib
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
@@ -10,7 +12,7 @@ import msgspec
 
 from core.rows import Row
 from stackd import graph, parameters
-from stackd.environment import Environment, merged
+from stackd.environment import Environment, is_template, merged
 from stackd.fault import ODD, TemplateFault
 from stackd.functions import UNKNOWN, Evaluate, Resolver, has_unknown, part_of
 from stackd.languages import dialect_of, facts_in, parsed
@@ -71,7 +73,8 @@ def received(body: Mapping[str, Any], former: Wanted | None = None) -> Wanted:
     template = given or (former and former.template)
     files = {**(former.files if former else {}), **files}
     names = body.get("environment_files") or ()
-    environment = merged(body.get("environment"), names, files)
+    types = functools.cache(lambda: _types(template or {}, files, names))
+    environment = merged(body.get("environment"), names, files, lambda name: types().get(name))
     files = {name: text for name, text in files.items() if name not in names}  # it may have secrets
     own = {**environment.parameters, **(body.get("parameters") or {})}
     if former is not None:
@@ -86,6 +89,22 @@ def received(body: Mapping[str, Any], former: Wanted | None = None) -> Wanted:
     environment = msgspec.structs.replace(environment, parameters=own)
     converge = bool(body.get("converge"))
     return Wanted(dict(template or {}), environment, files, converge=converge)
+
+
+def _types(
+    template: Mapping[str, Any], files: Mapping[str, str], others: Collection[str]
+) -> dict[str, str]:
+    """Of the parameters of a template, and of those among its files. Raises TemplateFault."""
+    found: dict[str, dict[str, Any]] = {}
+    for name, text in files.items():
+        if is_template(name) and name not in others:
+            with contextlib.suppress(
+                TemplateFault
+            ):  # it is a guest's file, or is refused where it is used
+                found |= parsed(loaded(text)).parameters
+    return {
+        name: str(one.get("type")) for name, one in (found | parsed(template).parameters).items()
+    }
 
 
 def environment_of(wanted: Wanted) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -203,6 +222,11 @@ class Design:
     def value(self, raw: Any, place: str) -> Any:
         """A value without functions; UNKNOWN what depends on resources that are not there yet. Raises TemplateFault."""
         return self._resolver.value(raw, place)
+
+    def restricted(self, name: str, changes: Collection[str], *, is_same: bool) -> str:
+        """What is to be done with a resource that there is, if its environment forbids that."""
+        action = ("update" if changes else "") if is_same else "replace"
+        return action if action in self.environment.said_of(name, "restricted_actions") else ""
 
     def is_function(self, raw: Mapping[str, Any]) -> bool:
         """Whether an object calls one."""

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
+import pytest
+
 from tests.stack_site import StackSite, for_test, template_of
 
 
@@ -58,8 +60,55 @@ def test_hooks_and_types_below_a_name_are_of_the_stack_within(site: StackSite) -
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_hooks_that_are_not_built_are_refused_by_name(site: StackSite) -> None:
-    for odd in ({"hooks": "post-create"}, {"restricted_actions": "update"}, {"x": {"hooks": "y"}}):
+def test_hooks_that_are_none_are_refused_by_name(site: StackSite) -> None:
+    for odd in ({"hooks": "post-check"}, {"restricted_actions": "delete"}, {"x": {"hooks": "y"}}):
         environment = {"resource_registry": {"resources": {"a": odd}}}
         body = {"stack_name": "one", "template": template_of(a=for_test())}
         assert site.stack("POST", "/stacks", {**body, "environment": environment}).status == 400
+
+
+def said(**words: Any) -> dict[str, Any]:
+    """An environment that says something of the resource `a`."""
+    return {"resource_registry": {"resources": {"a": words}}}
+
+
+def test_what_comes_after_a_resource_waits_for_its_hooks(site: StackSite) -> None:
+    """When it has been made, changed and removed; not when nothing was done with it."""
+
+    def body(value: str) -> dict[str, Any]:
+        template = template_of(z=for_test(), a=for_test("z", value=value), b=for_test("a"))
+        hooks = ["post-create", "post-update", "post-delete"]
+        return {"template": template, "environment": said(hooks=hooks)}
+
+    site.stack("POST", "/stacks", {"stack_name": "one", **body("old")})
+    site.look()
+    assert site.resources().keys() == {"z", "a"}
+    assert site.resources()["a"]["resource_status"] == "CREATE_COMPLETE"
+    assert clear(site, site.path(), "post-create") == 200
+    assert site.made()["stack_status"] == "CREATE_COMPLETE"
+    assert site.change(**body("old"))["stack_status"] == "UPDATE_COMPLETE"
+    site.stack("PUT", site.path(), body("new"))
+    site.look()
+    assert site.resources()["a"]["attributes"]["output"] == "new"
+    assert site.seen_stack()["stack_status"] == "UPDATE_IN_PROGRESS"
+    assert clear(site, site.path(), "post-update") == 200
+    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
+    site.stack("DELETE", site.path())
+    site.look()
+    assert site.resources().keys() == {"z", "a"}
+    assert clear(site, site.path(), "post-delete") == 200
+    assert site.made()["stack_status"] == "DELETE_COMPLETE"
+
+
+@pytest.mark.parametrize(("action", "other"), [("update", "replace"), ("replace", "update")])
+def test_a_restricted_action_is_not_done(site: StackSite, action: str, other: str) -> None:
+    """As the preview says; the other one is."""
+    site.make(template_of(a=for_test()), environment=said(restricted_actions=action))
+    template = template_of(a=for_test(value="new", update_replace=action == "replace"))
+    body = {"template": template, "environment": said(restricted_actions=action)}
+    changes = site.stack("PUT", f"{site.path()}/preview", body).body["resource_changes"]
+    assert changes[f"{action}d"][0]["restricted"] == action
+    assert f"{action} is restricted" in site.change(**body)["stack_status_reason"]
+    assert site.resources()["a"]["attributes"]["output"] == "test_string"
+    stack = site.change(template, environment=said(restricted_actions=[other]))
+    assert stack["stack_status"] == "UPDATE_COMPLETE"

@@ -1,0 +1,92 @@
+"""Values of parameters: merged from several files, and missing where a template is only validated."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from stackd.fault import TemplateFault
+from stackd.wanted import received
+from tests.stack_site import StackSite, for_test, resource, template_of
+
+
+def merged(kind: str, how: str, *values: Any, later: str = "") -> Any:
+    """A parameter of a template within that has a value in each of some files; the client sends the last one beside them."""
+    every = [{"parameter_defaults": {"p": one}} for one in values]
+    every[0]["parameter_merge_strategies"] = {"default": how}
+    every[-1]["parameter_merge_strategies"] = {"p": later} if later else {}
+    files = {f"{number}.yaml": json.dumps(one) for number, one in enumerate(every)}
+    inner = json.dumps(template_of() | {"parameters": {"p": {"type": kind}}})
+    body = {"template": template_of(), "files": {**files, "i.yaml": inner, "guest.json": "[]"}}
+    body |= {"environment_files": list(files), "environment": every[-1]}
+    return received(body).environment.parameter_defaults["p"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "how", "values", "whole"),
+    [
+        ("string", "overwrite", ["a", "b"], "b"),
+        ("string", "merge", ["a", "b", "c"], "abc"),
+        ("number", "merge", [1, "2"], 3),
+        ("comma_delimited_list", "merge", ["a,b", ["c"]], ["a", "b", "c"]),
+        ("json", "merge", [{"a": [1], "b": 1}, '{"a": [2]}'], {"a": [2], "b": 1}),
+        (
+            "json",
+            "deep_merge",
+            [{"a": {"l": [1], "n": 1}}, {"a": {"l": [2], "n": 2}}],
+            {"a": {"l": [1, 2], "n": 2}},
+        ),
+    ],
+)
+def test_values_are_merged_by_their_strategy(kind: str, how: str, values: Any, whole: Any) -> None:
+    assert merged(kind, how, *values) == whole
+
+
+def test_strategies_that_cannot_be_followed() -> None:
+    with pytest.raises(TemplateFault, match="Conflicting"):
+        merged("string", "merge", "a", "b", later="overwrite")
+    with pytest.raises(TemplateFault, match="Invalid merge strategy"):
+        merged("boolean", "merge", 1, 0)
+    with pytest.raises(TemplateFault, match="none of overwrite"):
+        merged("string", "append", "a", "b")
+
+
+def test_a_template_is_validated_without_values(site: StackSite) -> None:
+    """Whatever constraints they would have to keep, and wherever they stand; a value that is given keeps them."""
+    word, size = {"get_param": "word"}, {"get_param": "size"}
+    template = template_of(
+        disk=resource("OS::Cinder::Volume", size=size),
+        rule=resource("OS::Neutron::SecurityGroupRule", security_group=word, direction=word),
+        group=resource(
+            "OS::Heat::AutoScalingGroup", min_size=1, max_size=size, resource=for_test()
+        ),
+        part=for_test(value={"str_split": [",", word, 2]}) | {"condition": {"equals": [word, "a"]}},
+    )
+    long = {"type": "string", "constraints": [{"length": {"min": 8}}, {"allowed_pattern": "a+"}]}
+    template["parameters"] = {"word": long, "size": {"type": "number"}}
+    assert site.stack("POST", "/validate", {"template": template}).status == 200
+    body = {"template": template, "environment": {"parameter_defaults": {"word": "short"}}}
+    assert "out of range" in site.stack("POST", "/validate", body).body["error"]["message"]
+    image = {"Fn::FindInMap": ["Images", {"Ref": "Kind"}, "Id"]}
+    amazon = {
+        "Parameters": {"Kind": {"Type": "String", "MinLength": "1"}},
+        "Conditions": {"Big": {"Fn::Equals": [{"Ref": "Kind"}, "big"]}},
+        "Mappings": {"Images": {"big": {"Id": "x"}}},
+        "Resources": {
+            "One": {
+                "Type": "AWS::EC2::Instance",
+                "Condition": "Big",
+                "Properties": {"ImageId": image},
+            }
+        },
+    }
+    assert site.stack("POST", "/validate", {"template": amazon}).status == 200
+
+
+def test_a_resource_whose_condition_does_not_hold_is_null(site: StackSite) -> None:
+    asks = for_test(value={"list_join": ["-", ["a", {"get_resource": "off"}]]})
+    told = {"all": [{"get_attr": ["asks", "output"]}, {"get_attr": ["off", "output"]}]}
+    site.make(template_of(told, off=for_test() | {"condition": False}, asks=asks))
+    assert site.told() == {"all": ["a-", None]}
