@@ -12,12 +12,12 @@ from typing import Any
 from core import rows
 from core.api.fault import Fault, conflict
 from core.database import Connection
+from core.download import Download, Fetcher
 from core.errors import Refused, RingstackError
 from core.jobs.worker import Finish
 from core.rows import Row
 from imaged import images, limits, quota, states, tasks, work
 from imaged.attributes import split
-from imaged.download import Download, Fetcher
 from imaged.intake import EMPTY, Intake, boot_form, columns, gone, stored_of
 from imaged.library import STORE, Library
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from core import rows
 from core.database import Connection
+from core.download import Fetcher
 from core.errors import Refused
 from core.jobs.worker import Finish, JobHandler, Worker
+from core.outside import Outside
 from core.rows import Row
 from imaged import hashing, images, importing, intake, locations, removal, states, tasks, work
 from imaged.content import Contents
 from imaged.conversion import Converter
-from imaged.download import Fetcher
 from imaged.importing import Importer
 from imaged.intake import Intake
 from imaged.library import Library
@@ -26,7 +27,8 @@ def worker_of(library: Library) -> tuple[Worker[Library], Intake]:
     )
     contents = Contents(library)
     taken = Intake(library, contents, worker)
-    importer = Importer(library, taken, Fetcher(library.settings))
+    allowed = Outside(library.settings.networks(), library.settings.download_ports)
+    importer = Importer(library, taken, Fetcher(allowed))
     converter = Converter(library, contents)
 
     async def convert(_: Library, job: Row) -> Finish:

@@ -137,7 +137,7 @@ def _typed(kind: str, value: Any, place: str) -> Any:
 
 
 def _constrain(constraint: Mapping[str, Any], value: Any, place: str) -> None:
-    """Raise TemplateFault when a value does not keep one constraint; a `custom_constraint` is asked about by who knows the clouds' things."""
+    """Raise TemplateFault when a value does not keep one constraint; a `custom_constraint` is for `stackd.constraints`."""
     told = constraint.get("description")
     several = value if isinstance(value, list) and "allowed_values" in constraint else [value]
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 
+from core.addresses import Network
 from core.api.app import uuid_text
 from core.api.context import RequestContext
 from core.api.local import LocalApps
@@ -30,6 +31,7 @@ class Service:
     containers: Containers
     node: str = "localhost"
     region: str = "RegionOne"
+    allow: tuple[Network, ...] = ()  # from where templates are fetched besides the Internet
     woken: asyncio.Event = field(default_factory=asyncio.Event)
 
     def context(self, project_id: str, user_id: str, *, is_admin: bool = False) -> RequestContext:

@@ -25,6 +25,7 @@ FAILURES = (
 )
 MEMBERS = "OS::members"  # another: what each resource within tells, by name
 REFERENCE = "OS::reference"  # among that: how others name it
+CONSOLES = "console_urls"  # of a server: see `stackd.api.consoles`
 QUOTED_CHARS = 8  # by which a value is known
 Facts = Mapping[str, Any]  # of a stack, by the names of parameters that every template has
 
@@ -60,10 +61,7 @@ def received(body: Mapping[str, Any], former: Wanted | None = None) -> Wanted:
     files = {str(name): str(text) for name, text in (body.get("files") or {}).items()}
     given = body.get("template")
     if body.get("template_url") and not given:
-        given = files.get(str(body["template_url"]))
-        if given is None:
-            text = "template_url is not built: send the template itself"
-            raise TemplateFault(text, kind="NotSupported")
+        given = files.pop(str(body["template_url"]), None)  # see `stackd.sources`
     if not given and former is None:
         raise TemplateFault("No template specified", kind="HTTPBadRequest")
     if isinstance(given, str):
@@ -291,6 +289,10 @@ class Design:
         failures = found.attributes.get(FAILURES, {})
         if path and path[0] in failures:
             raise TemplateFault(f"Error in {name} output {path[0]}: {failures[path[0]]}")
+        if path and path[0] == CONSOLES and CONSOLES not in found.attributes:
+            raise TemplateFault(
+                f"{CONSOLES} are told by outputs of a server's own stack alone, to who asks for these"
+            )
         if path and MEMBERS in found.attributes:
             return self._of_members(found.attributes, *path)
         return part_of(found.attributes, path, self._resolver.count) if path else found.attributes

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import ipaddress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -79,7 +80,13 @@ class StackSite(ComputeSite):
         self.objects = ObjectStore(self.env)
         containers = Containers(self.objects, self.objects.token_for, "http://cloud.test:8080")
         self.stackd = Service(
-            self.env, self.database, policy, self.service.apps, self.roles_of, containers
+            self.env,
+            self.database,
+            policy,
+            self.service.apps,
+            self.roles_of,
+            containers,
+            allow=(ipaddress.ip_network("127.0.0.1/32"),),  # where tests have their Internet
         )
         self.left: set[str] = set()  # users who have no role any more
         self.demoted: set[str] = set()  # who do not administer their project any more

@@ -43,3 +43,8 @@ async def found(db: Connection, call: Call) -> Row:
         root = await stacks.get(db, row["root_id"])
         row = stacks.with_files(row, root["wanted"]["files"])
     return row
+
+
+def whose(call: Call) -> Row:
+    """Who asks, as a stack says whose it is."""
+    return {"project_id": call.identity.project_id, "user_id": call.identity.user_id}

@@ -12,20 +12,21 @@ from core.api.call import Call
 from core.api.route import Route
 from core.api.shape import plain_object
 from core.rows import Row
-from stackd import stacks
-from stackd.api.finding import own
+from stackd import constraints, sources, stacks
+from stackd.api.finding import own, whose
 from stackd.api.stacks import BODY_BYTES_MAX, plainly
 from stackd.configs import time_text
 from stackd.expressions import Expressions
 from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.functions import Function, conditions_of
-from stackd.kinds.kind import IN_PLACE, NOT_BUILT, Kind, Property
+from stackd.kinds.kind import IN_PLACE, NOT_BUILT, Kind, Property, Task
 from stackd.kinds.table import KINDS, check
 from stackd.languages import functions_of, parsed
 from stackd.outline import NOBODY, Room, within
+from stackd.rights import givers
 from stackd.service import Service
 from stackd.template import ALIASES, VERSIONS, Template, nearest
-from stackd.wanted import Design, received
+from stackd.wanted import Design, Wanted
 
 KINDS_OF_VALUES = {"text": "string", "any": "string"}
 PARAMETER_TYPES = {
@@ -80,13 +81,23 @@ class Language:
         ]
 
     async def validate(self, call: Call) -> dict[str, Any]:
-        """A template's parameters, or what is wrong in it."""
+        """A template's parameters, or what is wrong in it. Of values only those that are given are looked up."""
         own(call)
-        return await self._service.env.offload(partial(self._validate, call))
-
-    def _validate(self, call: Call) -> dict[str, Any]:
         try:
-            wanted = msgspec.structs.replace(received(call.body), region=self._service.region)
+            wanted, _ = await sources.asked_for(self._service, whose(call), call.body)
+            found, design = await self._service.env.offload(partial(self._validate, call, wanted))
+            admins = givers(call.identity, call.identity.project_id)
+            stack = {**whose(call), "action": stacks.INIT, "wanted": {"admins": admins}}
+            given = {*wanted.environment.parameters, *wanted.environment.parameter_defaults}
+            usual = {name: one for name, one in design.parameters.items() if name not in given}
+            await constraints.check(Task(self._service, stack, {"data": {}}, {}), design, usual)
+        except TemplateFault as error:
+            raise invalid(error) from None
+        return found
+
+    def _validate(self, call: Call, wanted: Wanted) -> tuple[dict[str, Any], Design]:
+        try:
+            wanted = msgspec.structs.replace(wanted, region=self._service.region)
             template = parsed(wanted.template)
             given = {**wanted.environment.parameter_defaults, **wanted.environment.parameters}
             unknown = [
@@ -127,7 +138,7 @@ class Language:
             "resource_registry": registry,
             "event_sinks": [],
         }
-        return found
+        return found, design
 
     def _nested(self, stack: Row, design: Design, room: Room, depth: int) -> dict[str, Any]:
         """The same of each template within. Raises TemplateFault."""

@@ -21,17 +21,19 @@ from core.api.route import Route
 from core.api.shape import Shape, boolean, integer, nullable, text
 from core.database import Connection
 from core.rows import Row
-from stackd import exports, handover, preview, room, snapshots, stacks
+from stackd import constraints, exports, handover, preview, room, snapshots, sources, stacks
 from stackd.api import view
-from stackd.api.finding import found, own
+from stackd.api.consoles import with_consoles
+from stackd.api.finding import found, own, whose
 from stackd.fault import ODD, StackFault, TemplateFault, invalid
+from stackd.kinds.kind import Task
 from stackd.kinds.table import check
 from stackd.masking import HIDDEN
 from stackd.outline import NOBODY, outline
 from stackd.parameters import check_immutable
 from stackd.rights import givers, is_closed
 from stackd.service import Service
-from stackd.wanted import Design, Wanted, received, secrets_of, without_hidden
+from stackd.wanted import Design, Wanted, secrets_of, without_hidden
 
 T = TypeVar("T")
 TOP = "/v1/{project_id}/stacks"
@@ -47,7 +49,14 @@ GIVEN = Shape(
     }
 )
 LIST_MAX = 1000
-SOURCES = {"template", "template_url", "files", "environment", "environment_files"}
+SOURCES = {
+    "template",
+    "template_url",
+    "files",
+    "files_container",
+    "environment",
+    "environment_files",
+}
 NOTHING = stacks.Outputs({}, {})
 CHANGES = (stacks.CREATE, stacks.UPDATE)
 SORTED = {"updated_at": "updated_us", "stack_name": "name", "name": "name"}
@@ -189,9 +198,10 @@ class Stacks:
 
     async def _wanted(self, call: Call, body: Row, former: Wanted | None = None) -> Wanted:
         """What a request asks for, with what it may import. Raises TemplateFault."""
-        wanted = await self._offload(received, body, former)
+        wanted, is_fetched = await sources.asked_for(self._service, whose(call), body, former)
         wanted = await exports.known_to(self._service, call.identity.project_id, wanted)
         parts = [] if former is None else [former.admins]
+        parts += [()] if is_fetched else []
         if "admins" in body:  # CloudFormation's door says who gave what it passes on
             parts.append(body["admins"])
         admins = givers(call.identity, call.variables["project_id"], *parts)
@@ -234,6 +244,7 @@ class Stacks:
             wanted = await self._wanted(call, body)
             row["wanted"] = msgspec.to_builtins(wanted)
             design = await self._offload(_checked, row)
+            await constraints.check(Task(self._service, row, {"data": {}}, {}), design)
             row["wanted"] = await self._noted(call, wanted, design)
         except TemplateFault as error:
             raise invalid(error) from None
@@ -256,8 +267,9 @@ class Stacks:
             row = await found(db, call)
             held = await stacks.resources_of(db, row["id"])
         design = await self._offload(view.designed, row)
-        is_there = design is not None and not row["deleted_us"]
-        told = await self._offload(stacks.outputs, row, held) if is_there else NOTHING
+        told = NOTHING
+        if design is not None and not row["deleted_us"]:
+            told = await self._outputs(call, row, design, held)
         return {"stack": view.full(call, row, design, told)}
 
     async def _changed(self, call: Call, row: Row, held: list[Row]) -> _Change:
@@ -278,6 +290,13 @@ class Stacks:
             design = await self._offload(_checked, wanted)
             if (before := await self._offload(view.designed, row)) is not None:
                 check_immutable(design.template, before.parameters, design.parameters)
+            task = Task(
+                self._service,
+                {**wanted, **whose(call), "project_id": row["project_id"]},
+                {"data": {}},
+                {},
+            )
+            await constraints.check(task, design, before.parameters if before else None)
             changes = await self._offload(preview.changes, design, held)
             exported = await self._offload(design.exported)
             changes = view.masked({"wanted": {"secrets": secrets_of(asked)}}, changes)
@@ -411,7 +430,14 @@ class Stacks:
         async with self._database.read() as db:
             row = await found(db, call)
             held = await stacks.resources_of(db, row["id"])
-        return await self._offload(lambda: (stacks.design_of(row), stacks.outputs(row, held)))
+        design = await self._offload(stacks.design_of, row)
+        return design, await self._outputs(call, row, design, held)
+
+    async def _outputs(
+        self, call: Call, row: Row, design: Design, held: list[Row]
+    ) -> stacks.Outputs:
+        held = await with_consoles(self._service, call, design, held)
+        return await self._offload(stacks.outputs, row, held)
 
     async def outputs(self, call: Call) -> dict[str, Any]:
         """Names of what it tells."""

@@ -1,4 +1,4 @@
-"""`AWS::CloudFormation::Stack`: a stack whose template is an object of its project, where `aws cloudformation package` puts it, or a file beside the outer one."""
+"""`AWS::CloudFormation::Stack`: a stack whose template is an object of its project, where `aws cloudformation package` puts it, at a public address, or a file beside the outer one."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from stackd import stacks
+from stackd import sources, stacks
 from stackd.fault import TemplateFault
 from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
 from stackd.kinds.nested import Nested
@@ -27,7 +27,7 @@ class AmazonStack(Nested):
         """The template's text."""
         url = str(task.properties["TemplateURL"])
         text = stacks.wanted_of(task.stack["wanted"]).files.get(url)
-        return {"template": text or await task.service.containers.text(task.stack, url)}
+        return {"template": text or await sources.text_at(task.service, task.stack, url)}
 
     async def prepare(self, task: Task) -> None:
         """The same."""

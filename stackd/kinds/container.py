@@ -182,7 +182,6 @@ class Bucket(Translated):
         "BucketName": Property(),
         "AccessControl": Property(allowed=("Private",), change=IN_PLACE),
         **{name: Property("map", change=IN_PLACE) for name in SO_ANYWAY},
-        **not_built("Tags", "WebsiteConfiguration"),
     }
     attributes: ClassVar = {
         "Arn": "The name that policies use.",

@@ -114,7 +114,7 @@ class Task:
             return answer
         if status == 403 and not as_admin and await self._is_admins():
             return await self.ask(method, target, body, version=version, as_admin=True)
-        message = f"{_message(answer)} (HTTP {status})"
+        message = f"{message_in(answer)} (HTTP {status})"
         if status == 404:
             raise NotFound("NotFound", message)
         if status == 409:
@@ -154,7 +154,7 @@ class Task:
         return str(fitting[0])
 
 
-def _message(answer: Any) -> str:
+def message_in(answer: Any) -> str:
     """The sentence in a refusal, whatever the service's form of it."""
     while isinstance(answer, dict) and answer:
         if isinstance(answer.get("message"), str):

@@ -15,7 +15,7 @@ import msgspec
 from core import rows
 from core.errors import NotFound, Refused
 from core.rows import Row
-from stackd import handover, rights, stacks
+from stackd import constraints, handover, rights, stacks
 from stackd.environment import Environment
 from stackd.expressions import Expressions
 from stackd.fault import TemplateFault
@@ -59,11 +59,11 @@ class Nested(Kind):
 
     async def prepare(self, task: Task) -> None:
         """Raise TemplateFault for what cannot be a stack."""
-        await task.service.env.offload(lambda: self._check(task))
+        await constraints.check(task, await task.service.env.offload(lambda: self._check(task)))
 
-    def _check(self, task: Task) -> None:
+    def _check(self, task: Task) -> Design:
         facts = {"name": task.own_name(), "id": "", "project_id": task.stack["project_id"]}
-        Design(self.wanted(task), stacks.facts_of(facts), evaluate=Expressions())
+        return Design(self.wanted(task), stacks.facts_of(facts), evaluate=Expressions())
 
     async def create(self, task: Task) -> str:
         """Begin the inner stack, in the transaction of the outer one."""

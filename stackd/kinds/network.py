@@ -134,12 +134,9 @@ class Net(SharedKind):
     path, singular = f"{BASE}/networks", "network"
     attributes: ClassVar = told(
         "admin_state_up",
-        "l2_adjacency",
         "mtu",
         "name",
         "port_security_enabled",
-        "qos_policy_id",
-        "segments",
         "shared",
         "status",
         "subnets",
@@ -278,8 +275,6 @@ class Port(NetworkKind):
         "network",
         "network_id",
         "port_security_enabled",
-        "propagate_uplink_status",
-        "qos_policy_id",
         "security_groups",
         "status",
         "subnets",

@@ -140,6 +140,7 @@ class Server(ApiKind):
         "first_address": "the first address that it has",
         "accessIPv4": "",
         "accessIPv6": "",
+        "console_urls": "`novnc` and `serial`, made for who asks for an output",
         "instance_name": "",
         "name": "",
         "tags": "",

@@ -33,7 +33,7 @@ from stackd.kinds.api import ApiKind
 from stackd.kinds.kind import Kind, Property, Task
 from stackd.stacks import CHECK
 from stackd.template import nearest, section
-from stackd.wanted import Design
+from stackd.wanted import CONSOLES, Design
 
 KINDS: Mapping[str, Kind] = {
     **alarm.KINDS,
@@ -162,6 +162,8 @@ def check(design: Design) -> None:
     places |= {f"outputs.{name}": one.value for name, one in design.template.outputs.items()}
     for place, value in places.items():
         for name, attribute in attributes_in(value):
+            if attribute == CONSOLES and place.startswith("resources."):
+                raise TemplateFault(f"{CONSOLES} hold for minutes: outputs alone have them", place)
             if name in design.resources:
                 _check_attribute(design, name, attribute, place)
 

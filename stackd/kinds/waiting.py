@@ -30,7 +30,6 @@ TRANSPORTS = (
     "HEAT_SIGNAL",
     "NO_SIGNAL",
 )  # all are ours
-WAIT_S_MAX = 43_200
 SIGNALS_MAX = 1000
 DATA_CHARS_MAX = 64 * 1024
 
@@ -138,8 +137,8 @@ class Condition(Kind):
     names: ClassVar[tuple[str, str, str]] = ("handle", "timeout", "count")
     properties: ClassVar = {
         "handle": Property(required=True, change=IN_PLACE),
-        "timeout": Property("number", required=True, least=1, most=WAIT_S_MAX, change=IN_PLACE),
-        "count": Property("integer", default=1, least=1, change=IN_PLACE),
+        "timeout": Property("number", required=True, change=IN_PLACE),
+        "count": Property("integer", default=1, change=IN_PLACE),
     }
     attributes: ClassVar = {"data": "what was said, as JSON, by the signals' ids"}
 
@@ -185,7 +184,7 @@ class CfnCondition(Condition):
     attributes: ClassVar = {**Condition.attributes, "Data": "the same"}
     properties: ClassVar = {
         "Handle": Property(required=True, change=IN_PLACE),
-        "Timeout": Property("number", required=True, least=1, most=WAIT_S_MAX, change=IN_PLACE),
+        "Timeout": Property("number", required=True, change=IN_PLACE),
         "Count": Property("integer", default=1, change=IN_PLACE),
     }
 

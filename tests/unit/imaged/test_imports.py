@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from core.download import Download
 from core.rows import Row
 from imaged import images
-from imaged.download import Download
 from imaged.importing import telling
 from tests import disk_images as made
 from tests.image_site import MIB, OCTETS, PROJECTS, ImageSite

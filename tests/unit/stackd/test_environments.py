@@ -1,4 +1,4 @@
-"""Values of parameters: merged from several files, and missing where a template is only validated."""
+"""Values of parameters: merged from several files, looked up, and missing where a template is only validated."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ import pytest
 
 from stackd.fault import TemplateFault
 from stackd.wanted import received
+from tests.compute_site import IMAGE
 from tests.stack_site import StackSite, for_test, resource, template_of
 
 
@@ -90,3 +91,42 @@ def test_a_resource_whose_condition_does_not_hold_is_null(site: StackSite) -> No
     told = {"all": [{"get_attr": ["asks", "output"]}, {"get_attr": ["off", "output"]}]}
     site.make(template_of(told, off=for_test() | {"condition": False}, asks=asks))
     assert site.told() == {"all": ["a-", None]}
+
+
+def constrained(kind: str, **more: Any) -> dict[str, Any]:
+    """A template with one parameter."""
+    schema = {"type": "string", "constraints": [{"custom_constraint": kind}], **more}
+    return template_of() | {"parameters": {"p": schema}}
+
+
+@pytest.mark.parametrize(
+    ("kind", "good", "bad"),
+    [
+        ("nova.flavor", "f1", "f9"),
+        ("glance.image", IMAGE, "nothing"),
+        ("neutron.network", "private", "nothing"),
+        ("cinder.vtype", "__DEFAULT__", "nothing"),
+        ("nova.keypair", "", "../servers"),
+        ("ip_addr", "10.0.0.1", "10.0.0.256"),
+        ("net_cidr", "10.0.0.0/8", "10.0.0.0"),
+        ("dns_domain", "example.org.", "example.org"),
+        ("timezone", "UTC", "../etc"),
+        ("trove.flavor", "", "small"),
+    ],
+)
+def test_what_a_value_names_is_looked_up(site: StackSite, kind: str, good: str, bad: str) -> None:
+    """Before anything is made or changed."""
+    body = {"stack_name": "one", "template": constrained(kind), "parameters": {"p": bad}}
+    assert site.make(constrained(kind), parameters={"p": good})["stack_status"] == "CREATE_COMPLETE"
+    for method, path in (("POST", "/validate"), ("POST", "/stacks"), ("PUT", site.path())):
+        reply = site.stack(method, path, body)
+        assert reply.status == 400
+        assert kind in reply.body["error"]["message"]
+
+
+def test_a_default_is_looked_up_when_it_is_used(site: StackSite) -> None:
+    """Not by a validation; also in a stack within. One that is hidden is not told."""
+    inner = constrained("nova.flavor", default="secret-size", hidden=True)
+    assert site.stack("POST", "/validate", {"template": inner}).status == 200
+    stack = site.make(template_of(one={"type": "i.yaml"}), files={"i.yaml": json.dumps(inner)})
+    assert stack["stack_status_reason"].endswith("it does not validate nova.flavor")

@@ -204,3 +204,18 @@ def test_a_template_says_what_stands_for_it(site: StackSite) -> None:
     files = {"i.yaml": "heat_template_version: rocky\noutputs: {'OS::stack_id': {value: mine}}"}
     site.make(template_of({"it": {"get_resource": "it"}}, it={"type": "i.yaml"}), files=files)
     assert site.told() == {"it": "mine"}
+
+
+def test_consoles_are_opened_for_who_asks(site: StackSite) -> None:
+    """Anew each time, not for a reader, and never kept."""
+    urls = {"get_attr": ["one", "console_urls"]}
+    site.make(template_of({"all": urls}, one=server()))
+    first, second = (site.told()["all"] for _ in range(2))
+    assert "token=" in first["serial"]
+    assert first["novnc"] != second["novnc"]
+    assert "token" not in str(
+        site.stack("GET", site.path(), who="demo:reader").body["stack"]["outputs"]
+    )
+    assert "console_urls" not in site.resources()["one"]["attributes"]
+    template = template_of(one=server(), kept=resource("OS::Heat::Value", value=urls))
+    assert site.stack("POST", "/validate", {"template": template}).status == 400

@@ -7,6 +7,7 @@ from typing import Any
 
 from stackd.guest_text import as_script
 from stackd.kinds.table import KINDS
+from stackd.wanted import CONSOLES
 from tests.compute_site import IMAGE, NETWORK
 from tests.stack_site import StackSite, for_test, resource, template_of
 
@@ -168,7 +169,8 @@ def test_a_server_has_its_outer_address_and_tags(site: StackSite) -> None:
 def test_what_is_not_built_of_servers_is_refused_by_name(site: StackSite) -> None:
     odd = (
         {"networks": [{"network": NETWORK, "allocate_network": "auto"}]},
-        {"block_device_mapping_v2": [{"swap_size": 5}]},
+        {"block_device_mapping_v2": [{"no_device": True}]},
+        {"reservation_id": "r-1"},
         {"software_config_transport": "ZAQAR_MESSAGE"},
     )
     for more in odd:
@@ -190,7 +192,7 @@ def test_a_text_is_run_whatever_its_first_line_is(site: StackSite) -> None:
 
 
 def test_each_type_tells_the_attributes_that_it_has(site: StackSite) -> None:
-    """So that none that may be asked for is null for ever."""
+    """So that none that may be asked for is null for ever. Consoles are never kept."""
     network = {"get_resource": "net"}
     outer = {"name": "outer", "router:external": True}
     made = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
@@ -210,7 +212,7 @@ def test_each_type_tells_the_attributes_that_it_has(site: StackSite) -> None:
         )
     )
     missing = {
-        name: set(KINDS[one["resource_type"]].attributes) - one["attributes"].keys()
+        name: set(KINDS[one["resource_type"]].attributes) - {*one["attributes"], CONSOLES}
         for name, one in site.resources().items()
     }
     assert {name: one for name, one in missing.items() if one} == {}

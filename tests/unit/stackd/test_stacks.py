@@ -251,10 +251,10 @@ def test_a_volume_outlives_a_change_that_is_refused(site: StackSite) -> None:
 
 
 def test_odd_properties_are_a_failure_and_no_end_of_work(site: StackSite) -> None:
-    server = {"image": IMAGE, "flavor": "f1", "networks": ["not a map"]}
+    odd = {"action_wait_secs": {"create": ["no number"]}}
     template = {
         "heat_template_version": "2018-08-31",
-        "resources": {"server": {"type": "OS::Nova::Server", "properties": server}},
+        "resources": {"odd": {"type": "OS::Heat::TestResource", "properties": odd}},
     }
     shown = site.make(template)
     assert shown["stack_status"] == "CREATE_FAILED"

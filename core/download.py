@@ -1,4 +1,4 @@
-"""Fetches an image from the web: HTTP/1.1 over addresses that were checked, redirects followed by hand.
+"""Fetches an image or a template from the web: HTTP/1.1 over addresses that were checked, redirects followed by hand.
 
 The name is resolved once for each hop, every address is checked, and the connection goes to the checked address itself;
 TLS still verifies the name. Bodies come as a stream with back-pressure; one that ends early is an error.
@@ -17,7 +17,6 @@ from core.addresses import Place, place, refused
 from core.errors import Refused, Unavailable
 from core.limits import BODY_BYTES_PER_S_MIN, BODY_GRACE_S
 from core.outside import Answer, Outside
-from imaged.settings import Settings
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
 REDIRECT_COUNT_MAX = 5
@@ -31,10 +30,10 @@ class Download(NamedTuple):
 
 
 class Fetcher:
-    """Fetches from where the settings allow."""
+    """Fetches from where it may connect to."""
 
-    def __init__(self, settings: Settings) -> None:
-        self._outside = Outside(settings.networks(), settings.download_ports)
+    def __init__(self, allowed: Outside) -> None:
+        self._outside = allowed
 
     @contextlib.asynccontextmanager
     async def open(self, url: str) -> AsyncIterator[Download]:

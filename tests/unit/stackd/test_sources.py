@@ -1,0 +1,73 @@
+"""Templates that a request only names: at addresses that may be asked, and in the project's own containers."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.stack_site import StackSite, for_test, resource, store_template, template_of
+from tests.web_server import WebServer
+
+LEAF = json.dumps(template_of({"word": "leaf"}, a=for_test())).encode()
+
+
+@pytest.fixture
+def web() -> Iterator[WebServer]:
+    made = WebServer()
+    yield made
+    made.close()
+
+
+def test_templates_come_from_their_addresses_once(site: StackSite, web: WebServer) -> None:
+    """Also those that it names itself, in groups and by way of its environment."""
+    group = resource("OS::Heat::ResourceGroup", count=2, resource_def={"type": "My::Leaf"})
+    amazon = resource("AWS::CloudFormation::Stack", TemplateURL=f"{web.url}/leaf")
+    middle = template_of({"words": {"get_attr": ["group", "word"]}}, group=group, amazon=amazon)
+    top = template_of({"words": {"get_attr": ["m", "words"]}}, m={"type": f"{web.url}/m.yaml"})
+    web.files = {"/top": json.dumps(top).encode(), "/m.yaml": json.dumps(middle).encode()}
+    web.files |= {"/leaf.yaml": LEAF, "/leaf": LEAF}
+    environment = {"resource_registry": {"My::Leaf": f"{web.url}/leaf.yaml"}}
+    stack = site.make(None, template_url=f"{web.url}/top", environment=environment)
+    assert stack["stack_status"] == "CREATE_COMPLETE", stack["stack_status_reason"]
+    assert site.told() == {"words": ["leaf", "leaf"]}
+    assert site.stack("PATCH", site.path(), {}).status == 202
+    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
+    assert sorted(web.asked) == sorted(web.files)
+
+
+@pytest.mark.parametrize(
+    ("url", "words"),
+    [
+        ("http://169.254.169.254/t.yaml?key=secret", "not public"),
+        ("http://127.0.0.2/t.yaml", "not public"),
+        ("file:///etc/passwd", "only http"),
+        ("{}/inward.yaml", "not public"),
+        ("{}/long.yaml", "longer than"),
+        ("{}/none.yaml", "404"),
+        ("http://cloud.test:8080/other-box/t.yaml", "no object"),
+    ],
+)
+def test_what_is_not_fetched(site: StackSite, web: WebServer, url: str, words: str) -> None:
+    web.redirects["/inward.yaml"] = "http://10.0.0.1/"
+    web.files["/long.yaml"] = b"#" * (1 << 20)
+    store_template(site, "other", LEAF, "t.yaml")
+    for path in ("/validate", "/stacks"):
+        reply = site.stack("POST", path, {"stack_name": "one", "template_url": url.format(web.url)})
+        assert reply.status == 400
+        assert words in reply.body["error"]["message"]
+        assert "secret" not in reply.body["error"]["message"]
+
+
+def test_files_come_from_a_container(site: StackSite) -> None:
+    """Which any member may write: they do not act as an administrator."""
+    store_template(site, "demo", LEAF, "leaf.yaml")
+    given: dict[str, Any] = {"who": "demo:admin", "files_container": "demo-box"}
+    size = resource("OS::Nova::Flavor", "leaf", ram=64, vcpus=1)
+    stack = site.make(template_of(leaf={"type": "leaf.yaml"}, size=size), **given)
+    assert site.resources()["leaf"]["attributes"]["word"] == "leaf"
+    assert "only an administrator" in stack["stack_status_reason"]
+    body = {"template": template_of(), "files_container": "nowhere"}
+    assert site.stack("POST", "/validate", body).status == 400
