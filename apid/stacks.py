@@ -8,6 +8,8 @@ from functools import partial
 import msgspec
 import sqlalchemy as sa
 
+from apid.iam.app import for_stack
+from apid.iam.rules import RULES as IAM_RULES
 from authd import domains, grants, projects, users
 from authd.authority import Authority
 from authd.doors import door
@@ -115,6 +117,7 @@ async def open_stacks(
         apps,
         roles_of,
         containers,
+        partial(for_stack, authority, Policy(IAM_RULES, installation.policy / "iam.yaml")),
         node=config.node,
         region=config.region,
     )

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
+from typing import Any
 
 from core.addresses import Network
 from core.api.app import uuid_text
@@ -17,6 +18,8 @@ from core.service_identity import on_behalf
 from stackd.containers import Containers
 
 RolesOf = Callable[[Connection, str, str], Awaitable[frozenset[str]]]  # in a project, of a user
+# an action with its parameters, in a project and for a user of it. Raises NotFound, Refused
+Iam = Callable[[str, str, str, Mapping[str, str]], Awaitable[Mapping[str, Any]]]
 
 
 @dataclass(frozen=True)
@@ -29,6 +32,7 @@ class Service:
     apps: LocalApps  # the other services, asked as a client asks them
     roles_of: RolesOf  # `member` for who may still change something in a project, `admin` for who administers it
     containers: Containers
+    iam: Iam
     node: str = "localhost"
     region: str = "RegionOne"
     allow: tuple[Network, ...] = ()  # from where templates are fetched besides the Internet

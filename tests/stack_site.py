@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -12,6 +13,9 @@ from botocore.model import OperationModel
 from botocore.parsers import create_parser
 from botocore.serialize import create_serializer
 
+from apid.iam.app import for_stack
+from apid.iam.rules import RULES as IAM_RULES
+from authd.authority import Authority
 from core import rows
 from core.api.context import RequestContext
 from core.database import Connection
@@ -86,8 +90,11 @@ class StackSite(ComputeSite):
             self.service.apps,
             self.roles_of,
             containers,
+            self.iam,
             allow=(ipaddress.ip_network("127.0.0.1/32"),),  # where tests have their Internet
         )
+        self.authority: Authority | None = None
+        self.iam_policy = Policy(IAM_RULES, directory / "policy" / "iam.yaml")
         self.left: set[str] = set()  # users who have no role any more
         self.demoted: set[str] = set()  # who do not administer their project any more
         self.run(prepare(self.stackd))
@@ -109,6 +116,11 @@ class StackSite(ComputeSite):
             return frozenset()
         is_admin = user_id.startswith(ADMIN) and user_id not in self.demoted
         return frozenset({"member", "admin"} if is_admin else {"member"})
+
+    async def iam(self, *asked: Any) -> Mapping[str, Any]:
+        """See `stackd.service.Iam`; it needs the fixture `identity`."""
+        assert self.authority is not None
+        return await for_stack(self.authority, self.iam_policy, *asked)
 
     async def signer_of(self, access: str) -> tuple[str, Identity] | None:
         """See `stackd.cloudformation.door`."""

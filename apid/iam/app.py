@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from functools import partial
 from typing import Any, NamedTuple
 
+import msgspec
+
 from apid.iam import keys, members, policies, security_tokens
 from apid.iam.asked import Asked, Result, not_built
 from apid.iam.door import CONTEXT, HOLDER, signed_door
@@ -20,13 +22,15 @@ from authd.authority import Authority
 from core.api import query_protocol
 from core.api.app import App, Dialect
 from core.api.call import Answer, Call
+from core.api.context import RequestContext
 from core.api.fault import Fault
 from core.api.query_protocol import FORM, SIGNED, XML, QueryFault, nested
 from core.api.route import OWN, Route, RouteTable
-from core.errors import Refused
+from core.errors import NotFound, Refused
 from core.identity_wire import KeyReply
 from core.installation import Config, Installation, api_url
 from core.policy import Policy
+from core.service_identity import on_behalf
 
 STATUSES = {
     "AccessDenied": 403,
@@ -125,6 +129,31 @@ def _check_may(
     if lent or not call.may(CHANGE if changes else SHOW):
         text = f"User: {identity.user_name} is not authorized to perform: iam:{action}"
         raise QueryFault("AccessDenied", text, 403)
+
+
+async def for_stack(
+    authority: Authority,
+    policy: Policy,
+    project_id: str,
+    user_id: str,
+    action: str,
+    given: Mapping[str, str],
+) -> Mapping[str, Any]:
+    """An action of IAM that a stack asks for an administrator. Raises NotFound, Refused."""
+    identity, operation = on_behalf(project_id, user_id, is_admin=True), IAM.operations[action]
+    identity = msgspec.structs.replace(identity, roles=(*identity.roles, "manager"))  # implied
+    if not RequestContext(policy, identity).may(CHANGE if operation.changes else SHOW):
+        raise Refused("AccessDenied", f"the policy does not allow iam:{action}")
+    try:
+        async with authority.database.write() as db:
+            number = await numbers.given(db, authority.env, project_id)
+            if action == "CreateUser":  # the account may just have got its number
+                await changed(db, project_id, authority.now_us())
+            asked = Asked(authority, db, KeyReply("", identity), number, given, {})
+            return await operation.handler(asked) or {}
+    except Refused as error:
+        kind = NotFound if error.code == "NoSuchEntity" else Refused
+        raise kind(error.code, error.message) from None
 
 
 def open_iam(authority: Authority, installation: Installation, config: Config) -> list[App]:

@@ -102,11 +102,8 @@ class Task:
 
         `as_admin`: with his alone. Raises NeedsAdmin, and NotFound, Conflict, Refused, Unavailable with the other service's own words.
         """
-        if as_admin and not await self._is_admins():
-            text = (
-                "only an administrator of this project can have it, in a stack of which all is his"
-            )
-            raise NeedsAdmin("Forbidden", text)
+        if as_admin:
+            await self.check_admins()
         owner = self.stack["project_id"], self.stack["user_id"]
         context = self.service.context(*owner, is_admin=as_admin)
         status, answer = await self.service.apps.ask(context, method, target, body, version=version)
@@ -122,6 +119,14 @@ class Task:
         if status >= 500 and status != 501:  # what is not built will not be there later
             raise Unavailable("Neighbour", message)
         raise Refused("Refused", message)
+
+    async def check_admins(self) -> None:
+        """Raise NeedsAdmin unless it acts for administrators."""
+        if not await self._is_admins():
+            text = (
+                "only an administrator of this project can have it, in a stack of which all is his"
+            )
+            raise NeedsAdmin("Forbidden", text)
 
     async def _is_admins(self) -> bool:
         """Administrators of its project have asked for what the stack does, and all of them still are."""

@@ -48,6 +48,7 @@ def identity(site: StackSite, tmp_path: Path) -> StackSite:
             "federation_file": tmp_path / "federation.yaml",
         }
         authority = site.run(open_authority(site.env, site.database, site.keyring, **files))
+        site.authority = authority
         site.run(bootstrap(authority, plan))
         site.service.apps.add(make_app(authority, ADDRESS))
     return site

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from authd.signers import holder_of
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds.table import KINDS
@@ -219,3 +220,28 @@ def test_consoles_are_opened_for_who_asks(site: StackSite) -> None:
     assert "console_urls" not in site.resources()["one"]["attributes"]
     template = template_of(one=server(), kept=resource("OS::Heat::Value", value=urls))
     assert site.stack("POST", "/validate", {"template": template}).status == 400
+
+
+def test_a_user_of_buckets_and_its_key(identity: StackSite) -> None:
+    """The key signs while it is active, and no longer than its stack is there; a member has neither."""
+    site = identity
+
+    def template(**more: Any) -> dict[str, Any]:
+        key = resource("AWS::IAM::AccessKey", UserName={"get_resource": "user"}, **more)
+        told = {"secret": {"get_attr": ["key", "SecretAccessKey"]}}
+        return template_of(told, user=resource("AWS::IAM::User"), key=key)
+
+    def holder(key: str) -> Any:
+        assert site.authority is not None
+        return site.run(holder_of(site.authority, key, ""))
+
+    assert "only an administrator" in site.make(template(), "two")["stack_status_reason"]
+    first = ids(site, site.make(template(), who="demo:admin"))["key"]
+    assert holder(first).secret == site.told()["secret"]
+    assert ids(site, site.change(template(Status="Inactive"), who="demo:admin"))["key"] == first
+    assert holder(first) is None
+    second = ids(site, site.change(template(Serial=2), who="demo:admin"))["key"]
+    assert holder(second).secret == site.told()["secret"]
+    assert site.delete(who="demo:admin") == "DELETE_COMPLETE"
+    assert holder(second) is None
+    assert site.run(site.iam(PROJECTS["demo"], "someone", "ListUsers", {}))["Users"] == []
