@@ -157,7 +157,7 @@ class Resolver:
     def items(self, raw: Any, place: str) -> Any:
         """A value that must be a list; null is an empty one."""
         found = self.value(raw, place)
-        if found is None:
+        if found is None or found is NOTHING:
             return []
         if found is not UNKNOWN and not isinstance(found, list):
             raise TemplateFault("it must be a list", place)

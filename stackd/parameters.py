@@ -94,7 +94,7 @@ def converted(schema: Mapping[str, Any], value: Any, place: str) -> Any:
     """A value in the type of its parameter, if it keeps all constraints. Raises TemplateFault."""
     found = _typed(str(schema["type"]), value, place)
     for constraint in schema.get("constraints") or ():
-        _constrain(section(constraint, place), found, place)
+        _constrain(str(schema["type"]), section(constraint, place), found, place)
     return found
 
 
@@ -118,7 +118,7 @@ def _typed(kind: str, value: Any, place: str) -> Any:
             except ValueError:
                 raise TemplateFault(f'"{value}" is not a number', place) from None
         case "boolean":
-            told = str(value).lower()
+            told = str(value).strip().lower()
             if told not in (*TRUE, *FALSE):
                 raise TemplateFault(f'"{value}" is not a boolean', place)
             return told in TRUE
@@ -126,17 +126,21 @@ def _typed(kind: str, value: Any, place: str) -> Any:
             if isinstance(value, list):
                 return [one if isinstance(one, str) else str(one) for one in value]
             return [one.strip() for one in str(value).split(",")] if str(value) else []
-    if isinstance(value, str):
+    if isinstance(value, str) and value:  # an empty one stays as it is
         try:
-            value = msgspec.json.decode(value)
+            return msgspec.json.decode(value)
         except msgspec.MsgspecError:
             raise TemplateFault("the value must be valid JSON", place) from None
-    if not isinstance(value, (dict, list)):
-        raise TemplateFault("the value must be a JSON object or list", place)
     return value
 
 
-def _constrain(constraint: Mapping[str, Any], value: Any, place: str) -> None:
+def _ends(span: Mapping[str, Any], place: str) -> list[Any]:
+    """The least and the most, as numbers; None for one that is not said."""
+    ends = span.get("min"), span.get("max")
+    return [one if one is None else _typed("number", one, place) for one in ends]
+
+
+def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, place: str) -> None:
     """Raise TemplateFault when a value does not keep one constraint; a `custom_constraint` is for `stackd.constraints`."""
     told = constraint.get("description")
     several = value if isinstance(value, list) and "allowed_values" in constraint else [value]
@@ -145,7 +149,8 @@ def _constrain(constraint: Mapping[str, Any], value: Any, place: str) -> None:
         return TemplateFault(str(told or why), place)
 
     if (allowed := constraint.get("allowed_values")) is not None:
-        words = set(map(str, allowed))
+        own = "string" if kind in {"comma_delimited_list", "json"} else kind
+        words = {str(_typed(own, one, place)) for one in allowed}
         for one in several:
             if str(one) not in words and one not in allowed:
                 raise refuse(f'"{one}" is not an allowed value {allowed}')
@@ -153,12 +158,14 @@ def _constrain(constraint: Mapping[str, Any], value: Any, place: str) -> None:
     if pattern is not None and not fits(str(pattern), str(value), place):
         raise refuse(f'"{value}" does not match pattern "{pattern}"')
     if (span := constraint.get("range")) is not None:
-        low, high = span.get("min"), span.get("max")
+        if kind != "number":
+            raise TemplateFault(f"a range is no constraint of a {kind}", place)
+        low, high = _ends(span, place)
         if (low is not None and value < low) or (high is not None and value > high):
             raise refuse(f"{value} is out of range (min: {low}, max: {high})")
     if (span := constraint.get("length")) is not None:
-        low, high = span.get("min", 0), span.get("max")
-        if len(value) < low or (high is not None and len(value) > high):
+        low, high = _ends(span, place)
+        if len(value) < (low or 0) or (high is not None and len(value) > high):
             raise refuse(f"length ({len(value)}) is out of range (min: {low}, max: {high})")
     if (modulo := constraint.get("modulo")) is not None and value % modulo["step"] != modulo.get(
         "offset", 0

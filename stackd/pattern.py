@@ -17,6 +17,7 @@ COMPILED_BYTES_MAX = 1 << 20
 AHEAD = ("?=", "?!")
 AHEAD_CHARS_MAX = 500  # of a pattern that looks ahead: it is read several times
 PIECE = re.compile(r"\\.|\[\^?\]?(?:\\.|[^]\\])*\]|.", re.DOTALL)  # an escape, a class, a character
+ESCAPE = re.compile(r"\\(?:u([0-9a-fA-F]{4})|.)", re.DOTALL)
 DEPTH_MAX = 5  # of brackets around what is looked for
 REPEATS = ("*", "+", "?", "{")
 
@@ -32,11 +33,16 @@ def fits(pattern: str, text: str, place: str) -> bool:
     return False
 
 
+def _escaped(found: re.Match[str]) -> str:
+    """One of Python's escapes as RE2 has it."""
+    return f"\\x{{{found[1]}}}" if found[1] else found[0].replace("Z", "z")
+
+
 def _compiled(pattern: str, place: str) -> Any:
     options = re2.Options()
     options.log_errors, options.max_mem = False, COMPILED_BYTES_MAX
     try:
-        return re2.compile(pattern, options)
+        return re2.compile(ESCAPE.sub(_escaped, pattern), options)
     except re2.error as error:
         told = error.args[0].decode() if isinstance(error.args[0], bytes) else str(error)
         text = f"the pattern {pattern[:80]} cannot be followed: {told[:100]}"

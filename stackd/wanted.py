@@ -14,7 +14,7 @@ from core.rows import Row
 from stackd import graph, parameters
 from stackd.environment import Environment, is_template, merged
 from stackd.fault import ODD, TemplateFault
-from stackd.functions import UNKNOWN, Evaluate, Resolver, has_unknown, part_of
+from stackd.functions import NOTHING, UNKNOWN, Evaluate, Resolver, has_unknown, part_of
 from stackd.languages import dialect_of, facts_in, parsed
 from stackd.rights import Admins
 from stackd.template import Definition, Template, loaded, measure, nearest, policy_of
@@ -371,4 +371,4 @@ class Design:
         except ODD as error:
             self.failures[name] = f"it is not of the form that it must have ({error!r})"[:255]
             return None
-        return None if has_unknown(found) else found
+        return None if found is NOTHING or has_unknown(found) else found

@@ -169,10 +169,10 @@ class SoftwareConfig(Kind):
 
 
 class StructuredConfig(SoftwareConfig):
-    """OS::Heat::StructuredConfig: the same with an object instead of a text."""
+    """OS::Heat::StructuredConfig: the same with an object or a list instead of a text."""
 
     structured = True
-    properties: ClassVar = {**SoftwareConfig.properties, "config": Property("map", default={})}
+    properties: ClassVar = {**SoftwareConfig.properties, "config": Property("any", default={})}
 
     def text(self, given: Mapping[str, Any]) -> str:
         """As it is kept."""
@@ -191,7 +191,7 @@ class SoftwareComponent(SoftwareConfig):
         "configs": Property("list", required=True, description="actions, config, tool"),
         **{name: SoftwareConfig.properties[name] for name in ("inputs", "outputs", "options")},
     }
-    attributes: ClassVar = {"configs": "all of them"}
+    attributes: ClassVar = {"configs": "all of them", "config": "the same in an object"}
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
         """One for each action at most, with its tool."""
@@ -214,7 +214,8 @@ class SoftwareComponent(SoftwareConfig):
 
     async def tell(self, task: Task) -> dict[str, Any]:
         """All of them."""
-        return {"configs": task.properties["configs"]}
+        told = {"configs": task.properties["configs"]}
+        return {**told, "config": told}
 
 
 class CloudConfig(SoftwareConfig):

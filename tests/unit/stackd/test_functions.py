@@ -88,6 +88,7 @@ def test_conditions_choose() -> None:
     assert resolved({"if": ["yes", 1, 2]}, conditions=conditions) == 1
     assert resolved({"if": ["no", 1, 2]}, conditions=conditions) == 2
     assert resolved(["a", {"if": ["no", 1]}], conditions=conditions) == ["a"]
+    assert resolved({"list_join": ["", ["a"], {"if": ["no", ["b"]]}]}, conditions=conditions) == "a"
     with pytest.raises(TemplateFault, match="asks for itself"):
         resolved({"if": ["loop", 1, 2]}, conditions=conditions)
 

@@ -22,6 +22,15 @@ from stackd.template import parsed
         ({"type": "boolean"}, "Yes", True),
         ({"type": "comma_delimited_list"}, "a, b", ["a", "b"]),
         ({"type": "json"}, '{"a": 1}', {"a": 1}),
+        ({"type": "json"}, "", ""),
+        ({"type": "json"}, "5", 5),
+        ({"type": "string", "constraints": [{"allowed_values": [True, False]}]}, "true", "true"),
+        ({"type": "number", "constraints": [{"range": {"min": "1", "max": "5"}}]}, 3, 3),
+        (
+            {"type": "string", "constraints": [{"allowed_pattern": r"[\u4e00-\u9fa5]+\Z"}]},
+            "丁",
+            "丁",
+        ),
         (
             {"type": "string", "constraints": [{"allowed_pattern": "[a-z]+(-[0-9]{1,3})?"}]},
             "ab-12",

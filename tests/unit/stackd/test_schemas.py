@@ -245,3 +245,10 @@ def test_a_user_of_buckets_and_its_key(identity: StackSite) -> None:
     assert site.delete(who="demo:admin") == "DELETE_COMPLETE"
     assert holder(second) is None
     assert site.run(site.iam(PROJECTS["demo"], "someone", "ListUsers", {}))["Users"] == []
+
+
+def test_a_structured_configuration_may_be_a_list(site: StackSite) -> None:
+    """Chef's are."""
+    config = resource("OS::Heat::StructuredConfig", config=["recipe[a]"])
+    site.make(template_of({"it": {"get_attr": ["config", "config"]}}, config=config))
+    assert site.told() == {"it": ["recipe[a]"]}
