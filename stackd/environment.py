@@ -155,7 +155,7 @@ def _joined(old: Any, new: Any) -> Any:
         return old | {
             key: _joined(old.get(key), one) for key, one in new.items() if one is not None
         }
-    return old + new if isinstance(new, (str, list)) and type(old) is type(new) else new
+    return old + new if type(new) in {str, list} and type(old) is type(new) else new
 
 
 def _strategies(environment: Mapping[str, Any]) -> dict[str, Any]:
