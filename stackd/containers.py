@@ -40,6 +40,8 @@ class Containers:
         headers: dict[str, str] | None = None,
     ) -> Reply:
         """One request below the account of a stack's project; 404, 409 and 412 are answers. Raises Refused, Unavailable."""
+        if stack.get("is_narrow"):
+            raise Refused("Forbidden", "credentials with access rules and trusts read no objects")
         token = await self._token_of(stack["project_id"], stack["user_id"])
         target = f"/v1/{account_of(stack)}/{path}"
         sent = {"X-Auth-Token": token, **(headers or {})}

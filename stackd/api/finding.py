@@ -46,5 +46,7 @@ async def found(db: Connection, call: Call) -> Row:
 
 
 def whose(call: Call) -> Row:
-    """Who asks, as a stack says whose it is."""
-    return {"project_id": call.identity.project_id, "user_id": call.identity.user_id}
+    """Who asks, as a stack says whose it is; `is_narrow`: with a credential that must not borrow a member's rights."""
+    identity = call.identity
+    is_narrow = bool(identity.access_limited or identity.trust_id)
+    return {"project_id": identity.project_id, "user_id": identity.user_id, "is_narrow": is_narrow}

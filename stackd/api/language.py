@@ -90,7 +90,8 @@ class Language:
             stack = {**whose(call), "action": stacks.INIT, "wanted": {"admins": admins}}
             given = {*wanted.environment.parameters, *wanted.environment.parameter_defaults}
             usual = {name: one for name, one in design.parameters.items() if name not in given}
-            await constraints.check(Task(self._service, stack, {"data": {}}, {}), design, usual)
+            if not stack["is_narrow"]:
+                await constraints.check(Task(self._service, stack, {"data": {}}, {}), design, usual)
         except TemplateFault as error:
             raise invalid(error) from None
         return found

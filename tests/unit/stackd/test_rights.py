@@ -11,7 +11,7 @@ import msgspec
 from core.api.context import RequestContext
 from core.identity import Identity
 from tests.compute_site import PROJECTS
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.stack_site import StackSite, for_test, resource, store_template, template_of
 
 
 def test_who_may_only_read_gets_no_address_to_signal_at(site: StackSite) -> None:
@@ -78,6 +78,12 @@ def test_narrow_credentials_make_no_stack(site: StackSite) -> None:
         context = RequestContext(site.stackd.policy, identity)
         path = f"/orchestration/v1/{PROJECTS['demo']}/stacks"
         assert site.run(site.service.apps.ask(context, "POST", path, body))[0] == status
+    store_template(site, "demo", b"heat_template_version: rocky", "t")
+    named = {"template_url": "http://cloud.test:8080/demo-box/t"}
+    for identity, status in ((ruled, 400), (trusted, 400), (usual, 200)):  # nor to read an object
+        context = RequestContext(site.stackd.policy, identity)
+        path = f"/orchestration/v1/{PROJECTS['demo']}/validate"
+        assert site.run(site.service.apps.ask(context, "POST", path, named))[0] == status
 
 
 def test_texts_of_other_projects_are_nobody_s(site: StackSite) -> None:
