@@ -114,16 +114,16 @@ def _verify_v4(fields: Mapping[str, str], policy: str, *, secret: str | None, re
     if fields["x-amz-algorithm"] != sigv4.ALGORITHM:
         raise S3Error("InvalidArgument", "X-Amz-Algorithm only supports AWS4-HMAC-SHA256.")
     parts = fields["x-amz-credential"].rsplit("/", 4)
-    if len(parts) != 5 or parts[3:] != ["s3", "aws4_request"] or parts[2] != region:
+    if len(parts) != 5 or parts[3:] != ["s3", "aws4_request"] or not sigv4.fits(parts[2], region):
         raise S3Error(
             "InvalidArgument",
             f"The Credential is mal-formed; expecting <key>/YYYYMMDD/{region}/s3/aws4_request.",
         )
-    access_key, date = parts[:2]
+    access_key, date, named = parts[:3]
     if sigv4.parse_time(fields["x-amz-date"]) is None or fields["x-amz-date"][:8] != date:
         raise S3Error("InvalidArgument", "X-Amz-Date is not valid or not that of the Credential.")
     # without the cache: the date of a form is any date at all
-    key = sigv4.signing_key.__wrapped__(secret or "unknown", date, region, "s3")
+    key = sigv4.signing_key.__wrapped__(secret or "unknown", date, named, "s3")
     expected = hmac.digest(key, policy.encode(), "sha256").hex()
     _compare(expected, fields["x-amz-signature"], access_key, known=secret is not None)
 

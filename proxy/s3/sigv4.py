@@ -446,10 +446,15 @@ def _matches(key: bytes, to_sign: bytes, signed: Signed) -> bool:
     return hmac.compare_digest(expected.encode(), signed.signature.encode("latin-1", "replace"))
 
 
+def fits(named: str, region: str) -> bool:
+    """Whether a signature's region is this one. Programs made for stores without regions name none."""
+    return named in {region, "", "auto"}
+
+
 def _check_scope(signed: Signed, region: str) -> None:
     scope = signed.scope
     malformed = _bad_credential if signed.presigned else _malformed
-    if scope.region != region:
+    if not fits(scope.region, region):
         raise malformed(
             f"the region '{scope.region}' is wrong; expecting '{region}'", ("Region", region)
         )

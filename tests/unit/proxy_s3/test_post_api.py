@@ -42,11 +42,20 @@ def encode(fields, file=b"content", *, filename="name.txt", tail=(), boundary=BO
     return b"".join(parts) + f"--{boundary}--\r\n".encode()
 
 
-def signed(conditions, fields, *, expires=300, secret=SECRET_KEY, version=4, document=None):
+def signed(
+    conditions,
+    fields,
+    *,
+    expires=300,
+    secret=SECRET_KEY,
+    version=4,
+    document=None,
+    region="us-east-1",
+):
     """Form fields of a policy with these conditions."""
     now = datetime.now(UTC)
     stamp = now.strftime("%Y%m%dT%H%M%SZ")
-    credential = f"{ACCESS_KEY}/{stamp[:8]}/us-east-1/s3/aws4_request"
+    credential = f"{ACCESS_KEY}/{stamp[:8]}/{region}/s3/aws4_request"
     extra = {}
     if version == 4:
         extra = {
@@ -66,7 +75,7 @@ def signed(conditions, fields, *, expires=300, secret=SECRET_KEY, version=4, doc
         extra = {"AWSAccessKeyId": ACCESS_KEY, "signature": base64.b64encode(digest).decode()}
     else:
         key = ("AWS4" + secret).encode()
-        for part in (stamp[:8], "us-east-1", "s3", "aws4_request"):
+        for part in (stamp[:8], region, "s3", "aws4_request"):
             key = hmac.new(key, part.encode(), hashlib.sha256).digest()
         extra["x-amz-signature"] = hmac.new(key, policy.encode(), hashlib.sha256).hexdigest()
     return [*fields, *extra.items(), ("policy", policy)]
@@ -105,6 +114,13 @@ def test_a_form_with_a_signed_policy_uploads(site, s3, bucket, version):
     assert got["Body"].read() == b"content"
     assert answer.headers["etag"] == got["ETag"]
     assert answer.headers["location"].endswith(f"/{bucket}/user/k")
+
+
+@pytest.mark.parametrize(("region", "status"), [("", 204), ("auto", 204), ("eu-west-1", 400)])
+def test_a_form_names_this_region_or_none(site, bucket, region, status):
+    """As any other signature."""
+    form = signed(conditions_of(bucket), FIELDS, region=region)
+    assert send(site, bucket, encode(form)).status == status
 
 
 def test_a_large_file_streams_in_any_pieces(site, s3, bucket):

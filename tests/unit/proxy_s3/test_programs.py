@@ -11,7 +11,16 @@ from botocore.exceptions import ClientError
 from proxy.s3.errors import S3Error
 from proxy.s3.sigv4 import with_query
 from tests.stalling import stall
-from tests.unit.proxy_s3.signer import QUERY, SIGNED_TRAILER, UNSIGNED, UNSIGNED_TRAILER, Wire
+from tests.unit.proxy_s3.signer import (
+    HEADER,
+    QUERY,
+    SIGNED_CHUNKS,
+    SIGNED_TRAILER,
+    UNSIGNED,
+    UNSIGNED_TRAILER,
+    Signer,
+    Wire,
+)
 
 UPGRADE = {
     "Connection": "Upgrade, HTTP2-Settings",
@@ -139,6 +148,16 @@ def test_a_client_of_another_region_is_told_the_right_one(site, bucket):
         assert answer.status in {400, 403}
         assert answer.getheader("x-amz-bucket-region") == "us-east-1"
         connection.close()
+
+
+@pytest.mark.parametrize("region", ["", "auto"])
+def test_a_signature_may_name_no_region(site, s3, bucket, region):
+    """Libcloud's driver for MinIO leaves it empty."""
+    signer = Signer(site.signer.host, region=region)
+    for place, mode in ((HEADER, SIGNED_CHUNKS), (QUERY, UNSIGNED)):
+        wire = signer.sign("PUT", f"/{bucket}/k", body=mode.encode(), mode=mode, place=place)
+        assert site.send(wire).status == 200
+        assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == mode.encode()
 
 
 def test_a_completion_with_other_parts_is_no_repetition(s3, bucket):
