@@ -16,6 +16,7 @@ from boto3.s3.transfer import TransferConfig
 
 from tests import installing
 from tests.running_cloud import RunningCloud, differences
+from tests.system.swift import Swift
 
 PROGRAMS = Path(__file__).parent / "programs"
 HOME = Path(tempfile.gettempdir()) / "ringstack-bucket-programs"
@@ -114,6 +115,36 @@ def test_the_sdk_for_javascript_knows_its_bucket(cloud: RunningCloud) -> None:
         options = ("--no-package-lock", "--no-audit", "--no-fund", "--silent")
         installing.run("npm", "install", "--prefix", directory, *options)
     cloud.run("node", directory / "bucket.mjs", "javascript-sdk")
+
+
+@needs("java", "javac")
+def test_the_client_of_java_stores_what_it_sends(cloud: RunningCloud) -> None:
+    """It offers HTTP/2 with every body: of known length or not, asking first or not."""
+    with Swift(cloud) as swift:
+        assert swift.put("java") == 201
+        cloud.run("java", PROGRAMS / "java" / "Store.java", f"{swift.url}/java", swift.token)
+
+
+@needs("curl")
+def test_curl_stores_what_it_sends_when_it_offers_http2(
+    cloud: RunningCloud, tmp_path: Path
+) -> None:
+    """With a length and in chunks."""
+    env = cloud.env
+    keys = f"{env['AWS_ACCESS_KEY_ID']}:{env['AWS_SECRET_ACCESS_KEY']}"
+    curl = ("curl", "--http2", "--fail-with-body", "--no-progress-meter", "--user", keys)
+    signed = (*curl, "--aws-sigv4", f"aws:amz:{env['AWS_REGION']}:s3")
+    signed_head = (*signed, "--header", "x-amz-content-sha256: UNSIGNED-PAYLOAD")
+    bucket = f"{env['AWS_ENDPOINT_URL']}/curled"
+    url = f"{bucket}/n%C3%A4me/a%20b%2Bc"
+    cloud.run(*signed_head, "--request", "PUT", bucket)
+    source, back = tmp_path / "source", tmp_path / "back"
+    for size in (5, 9 << 20):
+        for framing in ((), ("--header", "Transfer-Encoding: chunked")):
+            source.write_bytes(os.urandom(size))
+            cloud.run(*signed_head, *framing, "--upload-file", source, url)
+            cloud.run(*signed_head, "--output", back, url)
+            assert back.read_bytes() == source.read_bytes()
 
 
 @needs("go")
