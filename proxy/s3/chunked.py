@@ -62,7 +62,9 @@ class Decoder:
         self._signature = ""
         self._hash = hashlib.sha256()
         self._lines: list[bytes] = []  # trailer lines, for their signature
-        self._parted = False  # an empty line stood between them and their signature
+        self._parted = (
+            False  # an empty line followed them: the last, or the one before their signature
+        )
 
     def feed(self, data: bytes) -> list[bytes]:
         """Take a piece of the encoded body, return the decoded pieces in it. Raises S3Error."""
@@ -170,11 +172,10 @@ class Decoder:
         """`<name>:<value>`.
 
         In the reference's grammar such a line ends in LF alone, and an empty one parts it from the signature; its
-        example and most clients have CR LF and no empty line.
+        example and most clients have CR LF and no empty line. minio-go has that line also where no signature follows.
         """
         if not line:
-            signed = self._chain is None or _SIGNATURE.decode() in self.trailers
-            if signed or self._parted or not self._lines:
+            if _SIGNATURE.decode() in self.trailers or self._parted or not self._lines:
                 self._end_trailer()
             self._parted = True
             return

@@ -98,6 +98,9 @@ def test_mc_manages_a_bucket(cloud: RunningCloud, small_tree: Path, tmp_path: Pa
     mc("mirror", "ring/managed/tree", tmp_path / "back")
     assert differences(small_tree, tmp_path / "back") == []
     assert mc("diff", small_tree, "ring/managed/tree") == ""
+    path.write_text("in two parts\n" * 1_400_000)
+    mc("cp", "--checksum", "CRC32C", path, "ring/managed/large")
+    assert mc("cat", "ring/managed/large") == path.read_text()
 
 
 @needs("go")

@@ -194,6 +194,16 @@ def test_more_or_less_than_announced_is_incomplete():
     assert refusal(unsigned(11), b"ffffffffffffffff\r\n") == "IncompleteBody"
 
 
+def test_an_empty_line_may_part_the_trailer_from_no_signature():
+    """The end as minio-go 7.0.90 sends it, cut anywhere."""
+    body = UNSIGNED.removesuffix(b"\r\n\r\n") + b"\n\r\n\r\n"
+    for cut in range(len(body)):
+        decoder = unsigned()
+        assert decode(decoder, body[:cut], body[cut:]) == b"hello world"
+        assert decoder.trailers == {"x-amz-checksum-crc32": "DUoRhQ=="}
+    assert refusal(unsigned(), body + b"\r\n") == "IncompleteBody"
+
+
 def test_nothing_may_follow_the_end():
     """Bytes after the last line are not ignored."""
     assert refusal(unsigned(), UNSIGNED + b"x") == "IncompleteBody"

@@ -109,12 +109,11 @@ def test_a_signed_header_may_come_on_two_lines(site, s3, bucket):
 
 @pytest.mark.parametrize("mode", [SIGNED_TRAILER, UNSIGNED_TRAILER])
 def test_a_trailer_line_may_end_in_lf(site, s3, bucket, mode):
-    """minio-go: such a line, an empty one, then the trailer's signature."""
+    """minio-go: such a line, an empty one, then the trailer's signature if it has one."""
     wire = site.signer.sign("PUT", f"/{bucket}/k", [], {}, b"hello", mode=mode)
     head, name, rest = wire.body.partition(b"x-amz-checksum-crc32:")
     value, _, rest = rest.partition(b"\r\n")
-    parted = b"\r\n" if mode == SIGNED_TRAILER else b""
-    body = head + name + value + b"\n" + parted + rest
+    body = head + name + value + b"\n\r\n" + rest
     good = wire._replace(body=body, headers={**wire.headers, "content-length": str(len(body))})
     assert site.send(good).status == 200
     assert s3.get_object(Bucket=bucket, Key="k")["Body"].read() == b"hello"
