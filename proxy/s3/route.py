@@ -268,7 +268,7 @@ def source_path(header: str) -> tuple[str, str | None]:
     """What an x-amz-copy-source header names, `bucket/key`, and the version id behind it; an empty path when it is not UTF-8."""
     path, mark, version = header.partition("?versionId=")
     try:
-        text = unquote_to_bytes(path).decode()
+        text = unquote_to_bytes(path.replace("+", " ")).decode()  # as in a query, unlike a path
     except (UnicodeError, ValueError):
         text = ""
     return text.removeprefix("/"), version if mark else None

@@ -132,7 +132,7 @@ def test_missing_sources_are_named(s3, bucket, source):
         ("b/a%20b%2Fc", ("b", "a b/c", None)),
         ("b%2Fk", ("b", "k", None)),
         ("b/k?versionId=null", ("b", "k", b"")),
-        ("b/a+b", ("b", "a+b", None)),
+        ("b/a+b%2B", ("b", "a b+", None)),
         ("b/../../etc/passwd", ("b", "../../etc/passwd", None)),
         ("b/%2e%2e/x", ("b", "../x", None)),
         ("b//k", ("b", "/k", None)),

@@ -125,6 +125,16 @@ def test_a_trailer_line_may_end_in_lf(site, s3, bucket, mode):
         )
 
 
+def test_a_plus_in_the_source_of_a_copy_is_a_blank(site, s3, bucket):
+    """s5cmd writes it so, and what it moves it deletes afterwards."""
+    for key in ("a b", "a+b"):
+        s3.put_object(Bucket=bucket, Key=key, Body=key.encode())
+    for written, meant in (("a+b", b"a b"), ("a%20b", b"a b"), ("a%2Bb", b"a+b")):
+        source = {"x-amz-copy-source": f"{bucket}/{written}"}
+        assert site.call("PUT", f"/{bucket}/copy", headers=source).status == 200
+        assert s3.get_object(Bucket=bucket, Key="copy")["Body"].read() == meant
+
+
 def test_a_put_that_offers_http2_is_stored_whole(site, s3, bucket):
     """Java's HTTP client and `curl --http2`; other requests may follow on the connection."""
     body = bytes(range(256)) * 1000
