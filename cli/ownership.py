@@ -12,7 +12,7 @@ import stat
 from pathlib import Path
 
 from cli.main import OfRoot
-from core.errors import RingstackError
+from core.errors import Refused, RingstackError
 from core.installation import Installation
 
 
@@ -50,10 +50,21 @@ def _give(place: Path, user: int, group: int) -> None:
 
 
 def check_ours(installation: Installation) -> None:
-    """Raises OfRoot for others than root where root runs this cloud, or ran it when it was cut off: files and daemons are root's."""
+    """Raises OfRoot for others than root where root runs this cloud, or ran it when it was cut off: files and daemons are root's.
+
+    Then the command goes on as root unasked; so where another user has a hand in the place, Refused is raised instead.
+    """
     with contextlib.suppress(FileNotFoundError):
         if os.geteuid() in {0, installation.pid_file.stat().st_uid}:
             return
+        place = installation.pid_file
+        ways = (place, *place.parents, *place.resolve().parents)
+        if theirs := next(
+            (one for one in ways if one.lstat().st_uid not in {0, os.geteuid()}), None
+        ):
+            raise Refused(
+                "OfAnother", f"{theirs} is another user's: if you trust them, call this with `sudo`"
+            )
         runs = installation.supervisor_pid() is not None
         text = "runs the cloud in" if runs else "ran, when it was cut off, the cloud in"
         raise OfRoot(f"root {text}", installation.data)

@@ -26,8 +26,15 @@ MACHINE_NOTE = Path("/etc/ringstack/data")  # the cloud that the machine starts
 def default_data() -> Path:
     """The directory of the cloud that is meant, or where a new one would be."""
     if named := os.environ.get(VARIABLE):
-        return Path(named).expanduser().absolute()
+        return expanded(Path(named))
     return next((data for data in _candidates() if _is_cloud(data)), own_data())
+
+
+def expanded(named: Path) -> Path:
+    """A directory as somebody has named it; with `sudo`, `~` is the home of whoever called that, as in their shell."""
+    *_, home = _homes()
+    path = home.joinpath(*named.parts[1:]) if named.parts[:1] == ("~",) else named.expanduser()
+    return path.absolute()
 
 
 def meaning(data: Path) -> dict[str, str]:

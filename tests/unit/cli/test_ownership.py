@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import os
+import pwd
 import shlex
 import shutil
 import subprocess
@@ -11,12 +12,14 @@ import sys
 from collections.abc import Iterator
 from pathlib import Path
 
+import click
 import pytest
 from click.testing import CliRunner
 
 import cli.status  # noqa: F401 - while this checkout can be read
 from cli import guests
-from cli.main import main
+from cli.main import OfRoot, main
+from cli.options import data_option
 from cli.ownership import check_ours, hand_over
 from cli.up import own_command
 from core.errors import Refused
@@ -187,3 +190,31 @@ def test_advice_names_a_command_that_sudo_finds() -> None:
         advice = guests.missing()
     program = shlex.split(advice.split("`sudo ")[1].rstrip("`"))[0]
     assert shutil.which(program, path=str(guests.INSTALLED.parent))
+
+
+@pytest.mark.parametrize("whose", ["pid", "directory", "parent", "link"])
+def test_nobody_becomes_root_unasked_in_a_place_of_another_users(
+    installation: Installation, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, whose: str
+) -> None:
+    """Who makes `/tmp/cloud` before it is named would have root work in it, and follow his links."""
+    installation.pid_file.write_text("1\n")
+    (link := tmp_path / "link").symlink_to(installation.data)
+    places = {"pid": installation.pid_file, "directory": installation.data}
+    os.lchown({**places, "parent": tmp_path, "link": link}[whose], 4242, 4242)
+    monkeypatch.setattr(os, "geteuid", lambda: SOMEBODY)
+    with pytest.raises(Refused, match="another user") as told:
+        check_ours(Installation(link))
+    assert not isinstance(told.value, OfRoot)
+
+
+def test_a_tilde_is_the_callers_home_with_sudo_too(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Shells leave that of `--data=~/cloud` as it is, and the command goes on with the same words."""
+
+    @click.command()
+    @data_option
+    def where(data: Path) -> None:
+        click.echo(data)
+
+    monkeypatch.setenv("SUDO_USER", "nobody")
+    home = pwd.getpwnam("nobody").pw_dir
+    assert CliRunner().invoke(where, ["--data=~/cloud"]).output == f"{home}/cloud\n"
