@@ -20,7 +20,8 @@ from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 
 TEMPLATE_S = 3.0  # of a processor, for all expressions of one template
-PROGRAM = (sys.executable, "-I", str(Path(__file__).with_name("yaql_process.py")))
+PROGRAM = (sys.executable, "-sP", str(Path(__file__).with_name("yaql_process.py")))
+ENVIRONMENT = {"PYTHONHASHSEED": "0"}  # sets have the same order in each process
 
 
 class _Process:
@@ -42,7 +43,9 @@ class _Process:
     def _asked(self, line: bytes) -> tuple[bytes, float]:
         if self._running is None:
             pipe = subprocess.PIPE
-            self._running = subprocess.Popen(PROGRAM, stdin=pipe, stdout=pipe, env={}, cwd="/")  # noqa: S603 - our own
+            self._running = subprocess.Popen(  # noqa: S603 - our own
+                PROGRAM, stdin=pipe, stdout=pipe, env=ENVIRONMENT, cwd="/"
+            )
         asking, told = self._running.stdin, self._running.stdout
         assert asking is not None
         assert told is not None

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
+import itertools
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any
 
@@ -138,6 +139,18 @@ def without_hidden(wanted: Mapping[str, Any]) -> dict[str, Any]:
     return {**wanted, "environment": environment}
 
 
+def _beginnings(value: Any) -> Iterator[str]:
+    """By which a value is known, and each text in it."""
+    yield str(value)[:QUOTED_CHARS]
+    waiting = [value]
+    while waiting:
+        one = waiting.pop()
+        if isinstance(one, str):
+            yield one[:QUOTED_CHARS]
+        elif isinstance(one, dict | list):
+            waiting += one.values() if isinstance(one, dict) else one
+
+
 def _without_expressions(expression: str, data: Any, place: str) -> Any:
     del expression, data
     raise TemplateFault("no expressions are worked out here", place)
@@ -262,11 +275,22 @@ class Design:
             raise TemplateFault(text, kind="UserParameterMissing")
         return self.parameters[name]
 
+    @functools.cached_property
+    def _hidden(self) -> dict[str, str]:
+        """Names of hidden parameters, by what they are known by."""
+        return {
+            one: name
+            for name, schema in self.template.parameters.items()
+            if schema.get("hidden")
+            for one in _beginnings(self.parameters[name])
+            if len(one) >= QUOTED_CHARS // 2
+        }
+
     def without_hidden(self, reason: str) -> str:
         """A service's words on a refusal, which everybody reads who sees the stack: they often quote what was refused, or its beginning."""
-        for name, schema in self.template.parameters.items():
-            beginning = str(self.parameters[name])[:QUOTED_CHARS]
-            if schema.get("hidden") and len(beginning) >= QUOTED_CHARS // 2 and beginning in reason:
+        sizes = range(QUOTED_CHARS // 2, QUOTED_CHARS + 1)
+        for at, size in itertools.product(range(len(reason) if self._hidden else 0), sizes):
+            if name := self._hidden.get(reason[at : at + size]):
                 return f"it was refused, with words that hold the hidden parameter {name}"
         if any(one[:QUOTED_CHARS] in reason for one in self._secrets):
             return "it was refused, with words that hold a hidden parameter of the stack around it"
@@ -366,9 +390,10 @@ class Design:
         try:
             found = self.value(one.value, f"outputs.{name}")
         except TemplateFault as error:
-            self.failures[name] = error.message
+            self.failures[name] = self.without_hidden(error.message)
             return None
         except ODD as error:
-            self.failures[name] = f"it is not of the form that it must have ({error!r})"[:255]
+            why = f"it is not of the form that it must have ({error!r})"
+            self.failures[name] = self.without_hidden(why)[:255]
             return None
         return None if found is NOTHING or has_unknown(found) else found

@@ -21,6 +21,7 @@ MEMORY_BYTES = 256 << 20
 ANSWER_CHARS_MAX = 1 << 20
 IDLE_S = 30  # then it ends
 NOBODY = 65_534
+LOADING = r"[datetime('2000', '%Y'), '\n\N{BULLET}']"  # needs what could not be opened later
 
 
 def answer(engine: Any, context: Any) -> str:
@@ -31,8 +32,10 @@ def answer(engine: Any, context: Any) -> str:
         statement = engine(asked["expression"])
         value = statement.evaluate({"data": asked["data"]}, context) if "data" in asked else None
         text = json.dumps({"value": value}, allow_nan=False, default=_plain)
+        json.dumps(value, ensure_ascii=False, default=_plain).encode()  # no halves of characters
     except Exception as error:
-        return json.dumps({"error": str(error)[:200] or type(error).__name__})
+        why = str(error)[:200].encode(errors="replace").decode()
+        return json.dumps({"error": why or type(error).__name__})
     return text if len(text) <= ANSWER_CHARS_MAX else json.dumps({"error": "its value is too long"})
 
 
@@ -53,7 +56,7 @@ def _cage() -> None:
 def main() -> None:
     """After each answer, or in its place, comes a line with the seconds of the processor that it took."""
     engine, context = yaql.YaqlFactory().create(LIMITS), yaql.create_context()
-    engine("datetime('2000', '%Y')").evaluate({}, context)  # loads what could not be opened later
+    engine(LOADING).evaluate({}, context)
     waiting = select.poll()
     waiting.register(sys.stdin, select.POLLIN)
     while [event for _, event in waiting.poll(IDLE_S * 1000)] == [select.POLLIN]:

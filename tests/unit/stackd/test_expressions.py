@@ -78,3 +78,30 @@ def test_a_process_that_has_ended_is_started_again() -> None:
     assert PROCESS._running is not None
     PROCESS._running.kill()
     assert Expressions()("$.data.len()", "é" * 2000, "here") == 2000
+
+
+def test_each_process_gives_the_same_answer() -> None:
+    """Else an update that changes nothing would replace what has the order of a set in it."""
+    found = []
+    for _ in range(2):
+        PROCESS.close()
+        found.append(Expressions()("$.data.toSet().toList()", list("abcdefghijklmnop"), "here"))
+    assert found[0] == found[1]
+
+
+def test_texts_have_escapes() -> None:
+    """But for half a character, which nothing could keep or show."""
+    assert Expressions()(r"'a\n\u00e9\N{BULLET}'", {}, "here") == "a\né•"
+    with pytest.raises(TemplateFault, match="surrogates"):
+        Expressions()(r"'\ud800'", {}, "here")
+
+
+@pytest.mark.parametrize(("kind", "value"), [("string", "sekrit"), ("json", {"a": ["sekrit"]})])
+def test_a_failure_tells_no_hidden_value(site: StackSite, kind: str, value: Any) -> None:
+    """Nor a part of one: readers see why an output is not told."""
+    word = {"get_param": ["word", "a", 0] if kind == "json" else "word"}
+    template = template_of({"number": yaql("int($.data)", word)})
+    template["parameters"] = {"word": {"type": kind, "hidden": True}}
+    (output,) = site.make(template, parameters={"word": value})["outputs"]
+    assert "hidden parameter word" in output["output_error"]
+    assert "sekrit" not in str(output)
