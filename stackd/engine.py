@@ -424,6 +424,10 @@ class Change(Look):
                 leaving.remove(row)
                 continue
             if await self._is_held("pre-delete", row, row):
+                if self._is_late():
+                    why = "the hook pre-delete was not cleared in time"
+                    await self._conclude(FAILED, failure(DELETE, row, why))
+                    return
                 continue
             kind = kind_of(row["kind"], row["name"])
             try:

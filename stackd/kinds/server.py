@@ -27,7 +27,7 @@ from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, REPLACE, Property, Task, no
 from stackd.kinds.network import BASE as NETWORKS
 from stackd.kinds.network import OF_PORT, Port, group
 from stackd.kinds.volume import IMAGES, image
-from stackd.stacks import CHECK, RESUME, SNAPSHOT, SUSPEND
+from stackd.stacks import CHECK, CREATE, FAILED, RESUME, SNAPSHOT, SUSPEND
 
 BASE = "/compute/v2.1"
 CFNTOOLS, RAW, AGENT = "HEAT_CFNTOOLS", "RAW", "SOFTWARE_CONFIG"
@@ -174,8 +174,16 @@ class Server(ApiKind):
         return found
 
     def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
-        """By an image, unless it boots from a volume."""
-        return bool(properties["image"])
+        """By an image, unless it boots from a volume or takes one along."""
+        lists = properties["block_device_mapping"], properties["block_device_mapping_v2"]
+        return bool(properties["image"]) and not any(
+            one.get("delete_on_termination") is True
+            and not any(map(one.get, ("swap_size", "ephemeral_size", "ephemeral_format")))
+            for some in lists
+            if isinstance(some, list)
+            for one in some
+            if one is not UNKNOWN
+        )
 
     async def create(self, task: Task) -> str:
         """Ask for it, with everything by id."""
@@ -382,6 +390,10 @@ class Server(ApiKind):
         if not named:
             return True
         if (await self.seen(task))["status"] in self.failed:
+            policy = task.row["deletion_policy"]
+            if policy != "Delete" and (task.row["action"], task.row["status"]) != (CREATE, FAILED):
+                text = f"its server has failed and holds its ports; the deletion policy is {policy}, so mend or delete it yourself"
+                raise Refused("Refused", text)
             with contextlib.suppress(Conflict):
                 await self.remove(task)
             return False

@@ -115,9 +115,7 @@ def properties_of(design: Design, name: str) -> tuple[str, Kind, dict[str, Any]]
         return target, kind, dict.fromkeys(kind.properties, UNKNOWN)
     found = kind.checked(given, f"{place}.properties")
     if definition.deletion_policy == "Snapshot" and not kind.can_be_copied(found):
-        text = (
-            '"Snapshot" deletion policy not supported: it is for volumes, and servers with an image'
-        )
+        text = '"Snapshot" deletion policy not supported: it is for volumes, and servers with an image that take no volume along'
         raise TemplateFault(text, f"{place}.deletion_policy")
     if isinstance(kind, nested.Stack):
         kind.check(found, design.region)

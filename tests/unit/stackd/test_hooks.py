@@ -112,3 +112,15 @@ def test_a_restricted_action_is_not_done(site: StackSite, action: str, other: st
     assert site.resources()["a"]["attributes"]["output"] == "test_string"
     stack = site.change(template, environment=said(restricted_actions=[other]))
     assert stack["stack_status"] == "UPDATE_COMPLETE"
+
+
+def test_a_hook_holds_a_removal_no_longer_than_its_stack_may_take(site: StackSite) -> None:
+    site.make(template_of(a=for_test()), environment=said(hooks="pre-delete"), timeout_mins=1)
+    try:
+        assert site.delete() == "DELETE_FAILED"
+        assert "pre-delete" in site.row()["reason"]
+    finally:
+        site.stack("DELETE", site.path())
+        site.look()
+        clear(site, site.path(), "pre-delete")
+    assert site.made()["stack_status"] == "DELETE_COMPLETE"

@@ -44,7 +44,10 @@ def test_without_its_copy_a_volume_stays(site: StackSite) -> None:
 
 
 def test_what_cannot_be_copied_is_refused(site: StackSite) -> None:
-    for one in (for_test(), resource("OS::Nova::Server", flavor="f1")):
+    """An image has nothing of a volume that goes with its server."""
+    disks = [{"volume_size": 1, "delete_on_termination": True}]
+    server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, block_device_mapping_v2=disks)
+    for one in (for_test(), resource("OS::Nova::Server", flavor="f1"), server):
         reply = site.stack("POST", "/validate", {"template": template_of(one=one | COPIED)})
         assert "deletion policy not supported" in reply.body["error"]["message"]
 
@@ -95,3 +98,24 @@ def test_a_group_pauses_between_its_members(site: StackSite, rolling: dict[str, 
     site.env.advance(1)
     site.stack("PUT", site.path(), {"template": template("b", 4)})
     assert steps()[0] == ["b"] * 4
+
+
+@pytest.mark.parametrize("policy", ["Snapshot", "Retain"])
+def test_a_failed_server_is_not_removed_for_its_port(site: StackSite, policy: str) -> None:
+    """Its successor waits until its user has seen to it."""
+
+    def template(text: str) -> dict[str, Any]:
+        given = {"flavor": "f1", "image": IMAGE, "networks": [{"port": {"get_resource": "port"}}]}
+        server = resource("OS::Nova::Server", user_data=text, **given)
+        policies = {"deletion_policy": policy if text == "a" else "Delete"}
+        port = resource("OS::Neutron::Port", network=NETWORK)
+        return template_of(port=port, server=server | policies)
+
+    site.make(template("a"))
+    path = f"/compute/v2.1/servers/{site.resources()['server']['physical_resource_id']}"
+    ask(site, "POST", f"{path}/action", {"os-resetState": {"state": "error"}})
+    assert policy in site.change(template("b"))["stack_status_reason"]
+    assert ask(site, "GET", path)["server"]["status"] == "ERROR"
+    ask(site, "DELETE", path)
+    site.settle()
+    assert site.change(template("b"))["stack_status"] == "UPDATE_COMPLETE"
