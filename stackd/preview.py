@@ -54,7 +54,8 @@ def changes(design: Design, held: Iterable[Row]) -> dict[str, list[dict[str, Any
         if not is_same:
             found[REPLACED].append({**told, "properties": shown(after), "because": sorted(other)})
             continue
-        design.know([row])
+        attributes = kind.foretold(row["attributes"], after, other) if other else row["attributes"]
+        design.know([{**row, "attributes": attributes}])
         found[UPDATED if other else UNCHANGED].append(
             {**told, "properties": shown(after), "because": sorted(other)}
         )

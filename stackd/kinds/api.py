@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 from urllib.parse import quote
 
 from core.errors import Conflict, NotFound, Refused
+from core.rows import Row
 from stackd.kinds.kind import IN_PLACE, Kind, Task
 from stackd.stacks import CHECK
 
@@ -127,6 +128,13 @@ class ApiKind(Kind):
         seen = await self.seen(task)
         if self.failed and seen["status"] in self.failed:
             raise Refused("Failed", self.why(seen))
+
+    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
+        """By all their names."""
+        names = {self.names.get(name, name) for name in changed}
+        names |= {name for name, other in self.told_as.items() if other in names}
+        shown = super().foretold(told.get("show", {}), after, names)
+        return {**super().foretold(told, after, names), "show": shown}
 
     async def tell(self, task: Task) -> dict[str, Any]:
         """What its service shows; `show` is all of it."""

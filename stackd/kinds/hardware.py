@@ -47,11 +47,13 @@ class Flavor(ApiKind):
         await self._give(task, made)
         return made
 
+    async def _projects(self, task: Task, given: Mapping[str, Any]) -> set[str]:
+        names = given["tenants"] or ([] if given["is_public"] else [task.stack["project_id"]])
+        return {await task.find(PROJECTS, "projects", one, as_admin=True) for one in names}
+
     async def _give(self, task: Task, flavor_id: str) -> None:
         """These projects have it, and of those that it was given to before no other."""
-        own = [] if task.properties["is_public"] else [task.stack["project_id"]]
-        names = task.properties["tenants"] or own
-        now = {await task.find(PROJECTS, "projects", one, as_admin=True) for one in names}
+        now = await self._projects(task, task.properties)
         before = set(task.data.get("projects", ()))
         for verb, several in (("add", now - before), ("remove", before - now)):
             for project in sorted(several):
@@ -64,6 +66,8 @@ class Flavor(ApiKind):
         path = f"{self.path}/{task.id}/os-extra_specs"
         await self.specify(task, path, task.properties["extra_specs"])
         if "tenants" in changed:
+            if "projects" not in task.data:  # an earlier version has made it
+                task.data["projects"] = await self._projects(task, task.row["properties"])
             await self._give(task, task.id)
 
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import string
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 from core import rows
@@ -11,7 +11,7 @@ from core.errors import NotFound, Refused
 from core.rows import Row
 from stackd import configs, deployments, guest_text
 from stackd.fault import TemplateFault
-from stackd.functions import has_unknown
+from stackd.functions import UNKNOWN, has_unknown
 from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Kind, Property, Task, not_built, texts
 from stackd.parameters import TYPES, converted
 from stackd.template import section
@@ -116,6 +116,11 @@ class Value(Kind):
         if found["type"] and not has_unknown(found):
             found["value"] = converted(found, found["value"], f"{place}.value")
         return found
+
+    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
+        """See the base."""
+        del told, changed
+        return {"value": after["value"]}
 
     async def tell(self, task: Task) -> dict[str, Any]:
         """What it was given."""
@@ -362,6 +367,14 @@ class TestResource(Waiting):
         if task.properties["fail"]:
             raise Refused("ValueError", f"Test Resource failed {task.row['name']}")
         return True
+
+    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
+        """See the base."""
+        del changed
+        more = after["attributes"]
+        if more is UNKNOWN:
+            return dict.fromkeys(told, UNKNOWN)
+        return {"output": after["value"], **more}
 
     async def tell(self, task: Task) -> dict[str, Any]:
         """Its value, and whatever it was told to tell."""

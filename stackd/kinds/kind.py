@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import math
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 from urllib.parse import quote
 
@@ -25,6 +25,7 @@ from stackd.service import Service
 from stackd.template import nearest
 
 IN_PLACE, REPLACE = "in place", "replace"
+REQUESTS_MAX = 1000  # of one task: each item of a list may be one, while all other writers wait
 
 
 class NeedsAdmin(Refused):
@@ -79,6 +80,8 @@ class Task:
         self.service, self.stack, self.row = service, stack, row
         self.properties = properties
         self.data: dict[str, Any] = dict(row["data"])  # the type's own, kept with the row
+        self._requests = 0
+        self._found: dict[tuple[str, str, bool], str] = {}
 
     @property
     def id(self) -> str:
@@ -102,6 +105,10 @@ class Task:
 
         `as_admin`: with his alone. Raises NeedsAdmin, and NotFound, Conflict, Refused, Unavailable with the other service's own words.
         """
+        self._requests += 1
+        if self._requests > REQUESTS_MAX:
+            text = f"it needs more than {REQUESTS_MAX} requests of other services"
+            raise Refused("RequestLimitExceeded", text)
         if as_admin:
             await self.check_admins()
         owner = self.stack["project_id"], self.stack["user_id"]
@@ -142,6 +149,12 @@ class Task:
 
     async def find(self, path: str, key: str, name: Any, *, as_admin: bool = False) -> str:
         """The id of something by id or name: the one that there is. Raises NotFound, Conflict."""
+        asked = path, str(name), as_admin
+        if asked not in self._found:
+            self._found[asked] = await self._find(path, key, name, as_admin=as_admin)
+        return self._found[asked]
+
+    async def _find(self, path: str, key: str, name: Any, *, as_admin: bool) -> str:
         if ID.fullmatch(str(name)):
             with contextlib.suppress(NotFound):
                 await self.ask("GET", f"{path.partition('?')[0]}/{name}", as_admin=as_admin)
@@ -201,8 +214,13 @@ class Kind:
         return {
             name: self.properties[name].change if name in self.properties else IN_PLACE
             for name in names
-            if before.get(name) != after.get(name)
+            if not _is_same(self.properties.get(name), before.get(name), after.get(name))
         }
+
+    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
+        """Its attributes when these properties have been changed in place; UNKNOWN those that will be others. Pure."""
+        del after
+        return told | dict.fromkeys(told.keys() & changed, UNKNOWN)
 
     def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
         """Whether the action SNAPSHOT keeps all that it holds: then it may have that deletion policy."""
@@ -283,6 +301,14 @@ class Kind:
     def reference(self, row: Row) -> Any:
         """What `get_resource` gives."""
         return row["physical_id"]
+
+
+def _is_same(one: Property | None, kept: Any, now: Any) -> bool:
+    """What was kept is read as it would be today: an earlier schema may have left its parts as they were written."""
+    if kept != now and kept is not None and one is not None and one.parts:
+        with contextlib.suppress(TemplateFault):  # then it is another
+            kept = fitted(one, kept, "")
+    return bool(kept == now)
 
 
 def fitted(one: Property, value: Any, place: str) -> Any:

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.stack_site import StackSite
+from tests.stack_site import StackSite, resource, template_of
 
 NAMES = "abcdefg"
 UPDATES = 8
@@ -63,3 +63,32 @@ def test_an_update_does_what_was_said(tmp_path: Path, seed: int) -> None:
         assert said["unchanged"] | said["updated"] == kept
         assert all(before[name] == after[name] for name in said["unchanged"])
     site.close()
+
+
+@pytest.mark.parametrize(
+    ("kind", "given", "name", "attribute"),
+    [
+        ("OS::Heat::Value", {}, "value", "value"),
+        (TEST, {}, "value", "output"),
+        (VOLUME, {"size": 1}, "name", "display_name"),
+    ],
+)
+def test_what_is_changed_in_place_may_replace_another(
+    site: StackSite, kind: str, given: dict[str, Any], name: str, attribute: str
+) -> None:
+    """By what it tells afterwards; who only names it stays."""
+
+    def body(value: str) -> dict[str, Any]:
+        return template_of(
+            first=resource(kind, **given, **{name: value}),
+            told=resource(TEXT, config={"get_attr": ["first", attribute]}),
+            named=resource(TEXT, config={"get_resource": "first"}),
+        )
+
+    site.make(body("a"))
+    before = seen(site)
+    told = site.stack("PUT", f"{site.path()}/preview", {"template": body("b")}).body
+    site.change(body("b"))
+    replaced = [one for one, now in seen(site).items() if now[0] != before[one][0]]
+    assert [one["resource_name"] for one in told["resource_changes"]["replaced"]] == replaced
+    assert replaced == ["told"]

@@ -9,9 +9,11 @@ from typing import Any
 import pytest
 
 from authd.signers import holder_of
+from core import rows
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds.table import KINDS
+from stackd.stacks import RESOURCES
 from tests.compute_site import IMAGE, NETWORK, PROJECTS
 from tests.stack_site import StackSite, ask, resource, template_of
 
@@ -252,3 +254,37 @@ def test_a_structured_configuration_may_be_a_list(site: StackSite) -> None:
     config = resource("OS::Heat::StructuredConfig", config=["recipe[a]"])
     site.make(template_of({"it": {"get_attr": ["config", "config"]}}, config=config))
     assert site.told() == {"it": ["recipe[a]"]}
+
+
+def keep_as(site: StackSite, name: str, data: Any = None, **properties: Any) -> None:
+    """Write a resource down as an earlier version did."""
+
+    async def write() -> None:
+        async with site.database.write() as db:
+            (row,) = await rows.matching(db, RESOURCES, name=name)
+            columns = {"properties": row["properties"] | properties, "data": data or {}}
+            await rows.update(db, RESOURCES, row["id"], columns)
+
+    site.run(write())
+
+
+def test_what_was_kept_as_it_was_written_is_the_same(site: StackSite) -> None:
+    """A schema that has learnt the types of parts replaces no server for that."""
+    disks = [{"volume_size": "1", "delete_on_termination": "true"}]
+    template = template_of(one=server(block_device_mapping_v2=disks))
+    made = ids(site, site.make(template))
+    keep_as(site, "one", {"ports": []}, block_device_mapping_v2=disks)
+    assert ids(site, site.change(template)) == made
+
+
+def test_a_flavor_is_taken_from_projects_that_nobody_has_noted(identity: StackSite) -> None:
+    def template(*tenants: str) -> dict[str, Any]:
+        given = {"ram": 64, "vcpus": 1, "is_public": False, "tenants": list(tenants)}
+        return template_of(size=resource("OS::Nova::Flavor", **given))
+
+    site = identity
+    made = ids(site, site.make(template("demo"), who="demo:admin"))
+    keep_as(site, "size")
+    assert ids(site, site.change(template("home"), who="demo:admin")) == made
+    held = ask(site, "GET", f"/compute/v2.1/flavors/{made['size']}/os-flavor-access")
+    assert [one["tenant_id"] for one in held["flavor_access"]] == [PROJECTS["demo"]]
