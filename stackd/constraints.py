@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ipaddress
+import itertools
 import json
 import re
 import zoneinfo
@@ -12,6 +13,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.errors import Conflict, NotFound, Refused
+from core.rows import Row
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds.kind import Task
@@ -58,29 +60,40 @@ FORMS: Mapping[str, Callable[[str], Any]] = {  # each answers something true, or
 
 async def check(task: Task, design: Design, before: Mapping[str, Any] | None = None) -> None:
     """Raise TemplateFault for a value that does not keep one. What is empty is not asked about, nor what is as it was `before`."""
-    asked = [
-        (name, constraint, str(one))
-        for name, value in design.parameters.items()
-        if value is not UNKNOWN and value != (before or {}).get(name)
-        for constraint in design.template.parameters[name].get("constraints") or ()
-        if constraint.get("custom_constraint")
-        for one in (value if isinstance(value, list) else [value])
-        if one != ""
-    ]
-    if len(asked) > ASKED_MAX:
-        raise TemplateFault(f"more than {ASKED_MAX} values have a custom_constraint", "parameters")
-    for name, constraint, value in asked:
-        kind, place = str(constraint["custom_constraint"]), f"Parameter '{name}' is invalid"
+    asked = await task.service.offload(_asked, design, before or {})
+    for (name, kind, value), constraint in asked.items():
+        place = f"Parameter '{name}' is invalid"
         if not await _holds(task, kind, value, place):
             shown = "it" if design.template.parameters[name].get("hidden") else f'"{value[:255]}"'
             why = constraint.get("description") or f"{shown} does not validate {kind}"
             raise TemplateFault(design.without_hidden(str(why)), place)
 
 
+def _asked(design: Design, before: Mapping[str, Any]) -> dict[tuple[str, str, str], Row]:
+    """Constraints by a parameter's name, their kind and a value. Raises TemplateFault for too many."""
+    found: dict[tuple[str, str, str], Row] = {}
+    count = 0
+    for name, value in design.parameters.items():
+        if value is UNKNOWN or value == before.get(name):
+            continue
+        every = design.template.parameters[name].get("constraints") or ()
+        custom = [one for one in every if one.get("custom_constraint")]
+        values = [one for one in (value if isinstance(value, list) else [value]) if one != ""]
+        count += len(custom) * len(values)
+        if count > ASKED_MAX:
+            text = f"more than {ASKED_MAX} values have a custom_constraint"
+            raise TemplateFault(text, "parameters")
+        for constraint, one in itertools.product(custom, map(str, values) if custom else ()):
+            found.setdefault((name, str(constraint["custom_constraint"]), one), constraint)
+    return found
+
+
 async def _holds(task: Task, kind: str, value: str, place: str) -> bool:
     try:
         if kind in FORMS:
-            return bool(FORMS[kind](value))
+            return bool(await task.service.offload(FORMS[kind], value))
+        if task.stack.get("is_narrow") and (kind in SINGLE or kind in LISTS):
+            return True  # such a credential makes nothing, and borrows no member's eyes
         if kind in SINGLE:
             return bool(await task.ask("GET", f"{SINGLE[kind]}/{quote(value, safe='')}"))
         if kind in LISTS:

@@ -39,14 +39,14 @@ class Containers:
         body: bytes = b"",
         headers: dict[str, str] | None = None,
     ) -> Reply:
-        """One request below the account of a stack's project; 404, 409 and 412 are answers. Raises Refused, Unavailable."""
+        """One request below the account of a stack's project; 404, 409, 412 and 416 are answers. Raises Refused, Unavailable."""
         if stack.get("is_narrow"):
             raise Refused("Forbidden", "credentials with access rules and trusts read no objects")
         token = await self._token_of(stack["project_id"], stack["user_id"])
         target = f"/v1/{account_of(stack)}/{path}"
         sent = {"X-Auth-Token": token, **(headers or {})}
         reply = await self._caller.call(method, target, body, headers=sent)
-        if reply.status < 300 or reply.status in {404, 409, 412}:
+        if reply.status < 300 or reply.status in {404, 409, 412, 416}:
             return reply
         text = f"{reply.body.decode(errors='replace')[:200].strip()} (HTTP {reply.status})"
         if reply.status >= 500 and reply.status != 501:
@@ -65,6 +65,8 @@ class Containers:
             raise Refused("BadAddress", text)
         span = {"Range": f"bytes=0-{TEMPLATE_BYTES_MAX}"}
         reply = await self.ask(stack, "GET", quote(path), headers=span)
+        if reply.status == 416:  # it has no first byte
+            return ""
         if reply.status >= 400:
             raise Refused("NoObject", f"S3 error: there is no object {path[:200]}")
         if len(reply.body) > TEMPLATE_BYTES_MAX:

@@ -8,7 +8,6 @@ from __future__ import annotations
 import contextlib
 import logging
 from collections.abc import AsyncIterator, Callable
-from functools import partial
 from typing import Any, TypeVar
 
 import sqlalchemy as sa
@@ -90,7 +89,7 @@ class Look:
 
     async def offload(self, work: Callable[..., T], *given: Any) -> T:
         """Whatever works with templates: it may take seconds, and others are answered meanwhile."""
-        return await self._service.env.offload(partial(work, *given))
+        return await self._service.offload(work, *given)
 
     def _task(self, row: Row) -> Task:
         return Task(self._service, self._stack, row, row["properties"])

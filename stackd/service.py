@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 from core.addresses import Network
 from core.api.app import uuid_text
@@ -13,10 +15,12 @@ from core.api.context import RequestContext
 from core.api.local import LocalApps
 from core.database import Connection, Database
 from core.env import Env
+from core.fair_lock import ASKER
 from core.policy import Policy
 from core.service_identity import on_behalf
 from stackd.containers import Containers
 
+T = TypeVar("T")
 RolesOf = Callable[[Connection, str, str], Awaitable[frozenset[str]]]  # in a project, of a user
 # an action with its parameters, in a project and for a user of it. Raises NotFound, Refused
 Iam = Callable[[str, str, str, Mapping[str, str]], Awaitable[Mapping[str, Any]]]
@@ -37,6 +41,15 @@ class Service:
     region: str = "RegionOne"
     allow: tuple[Network, ...] = ()  # from where templates are fetched besides the Internet
     woken: asyncio.Event = field(default_factory=asyncio.Event)
+    _turns: WeakValueDictionary[str, asyncio.Lock] = field(default_factory=WeakValueDictionary)
+
+    async def offload(self, work: Callable[..., T], *given: Any) -> T:
+        """Whatever works with templates: it may take seconds, so a project has one thread of the few that check passwords, too."""
+        turn = self._turns.setdefault(ASKER.get(), asyncio.Lock())
+        await turn.acquire()
+        running = asyncio.create_task(self.env.offload(partial(work, *given)))
+        running.add_done_callback(lambda _: turn.release())  # a thread goes on when nobody waits
+        return await asyncio.shield(running)
 
     def context(self, project_id: str, user_id: str, *, is_admin: bool = False) -> RequestContext:
         """For what a stack does without its owner being there, with a member's rights unless that needs more."""

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator, Mapping
-from functools import partial
+from functools import cache
 from typing import Any
 from urllib.parse import quote
 
 import msgspec
 
+from core.addresses import Network
 from core.download import Fetcher
 from core.errors import Refused, Unavailable
 from core.outside import Outside
@@ -37,7 +38,7 @@ async def text_at(service: Service, whose: Row, url: str) -> str:
         return await service.containers.text(whose, url.replace(own, service.containers.url, 1))
     found = bytearray()
     try:
-        async with asyncio.timeout(TIME_S), Fetcher(Outside(service.allow, ())).open(url) as body:
+        async with asyncio.timeout(TIME_S), _fetcher(service.allow).open(url) as body:
             async for chunk in body.chunks:
                 found += chunk
                 if len(found) > TEXT_BYTES_MAX:
@@ -48,6 +49,11 @@ async def text_at(service: Service, whose: Row, url: str) -> str:
     except (TimeoutError, UnicodeError) as error:
         why = "it is no text" if isinstance(error, UnicodeError) else "it takes too long"
     raise TemplateFault(f"Could not fetch remote template {_shown(url)}: {why}")
+
+
+@cache  # it reads all certificates of the machine
+def _fetcher(allow: tuple[Network, ...]) -> Fetcher:
+    return Fetcher(Outside(allow, ()))
 
 
 def _shown(url: str) -> str:
@@ -80,8 +86,8 @@ async def asked_for(
             if url and not body.get("template") and url not in given and url not in fetched:
                 await fetch(url, url)
             whole = {**body, "files": {**given, **fetched}}
-            wanted = await service.env.offload(partial(received, whole, former))
-            while missing := await service.env.offload(partial(_missing, wanted)):
+            wanted = await service.offload(received, whole, former)
+            while missing := await service.offload(_missing, wanted):
                 for name in missing:
                     await fetch(name, name)
                 files = wanted.files | {name: fetched[name] for name in missing}
@@ -96,12 +102,12 @@ async def asked_for(
 
 
 async def _objects(service: Service, whose: Row, container: str) -> list[str]:
-    """Names of those in a container. Raises Refused, Unavailable."""
+    """Names of those in a container, without its folders. Raises Refused, Unavailable."""
     path = f"{path_of(container)}?format=json&limit={FILES_MAX + 1}"
     reply = await service.containers.ask(whose, "GET", path)
     if reply.status >= 300:
         raise TemplateFault(f"there is no container {container[:80]}", "files_container")
-    return [one["name"] for one in reply.json() or ()]
+    return [one["name"] for one in reply.json() or () if not one["name"].endswith("/")]
 
 
 def _missing(wanted: Wanted) -> list[str]:

@@ -35,6 +35,8 @@ async def with_consoles(service: Service, call: Call, design: Design, held: list
 
 async def _url(service: Service, call: Call, row: Row, name: str) -> str:
     """Or why there is none, as Heat tells it."""
+    if call.identity.access_limited:  # only the door that it came through has looked at them
+        return "Cannot get console url: credentials with access rules ask the Compute API"
     path = f"{BASE}/servers/{quote(row['physical_id'], safe='')}/remote-consoles"
     body = {"remote_console": {"protocol": PROTOCOLS[name], "type": name}}
     status, answer = await service.apps.ask(call, "POST", path, body, version="compute 2.6")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -85,13 +84,12 @@ class Language:
         own(call)
         try:
             wanted, _ = await sources.asked_for(self._service, whose(call), call.body)
-            found, design = await self._service.env.offload(partial(self._validate, call, wanted))
+            found, design = await self._service.offload(self._validate, call, wanted)
             admins = givers(call.identity, call.identity.project_id)
             stack = {**whose(call), "action": stacks.INIT, "wanted": {"admins": admins}}
             given = {*wanted.environment.parameters, *wanted.environment.parameter_defaults}
             usual = {name: one for name, one in design.parameters.items() if name not in given}
-            if not stack["is_narrow"]:
-                await constraints.check(Task(self._service, stack, {"data": {}}, {}), design, usual)
+            await constraints.check(Task(self._service, stack, {"data": {}}, {}), design, usual)
         except TemplateFault as error:
             raise invalid(error) from None
         return found

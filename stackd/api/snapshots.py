@@ -107,7 +107,7 @@ class Snapshots:
         wanted |= {name: row["data"].get(name, ()) for name in ("hiders", "secrets")}
         try:
             asked = {**stack, "wanted": wanted}
-            await self._service.env.offload(lambda: check(stacks.design_of(asked)))
+            await self._service.offload(lambda: check(stacks.design_of(asked)))
         except TemplateFault as error:
             raise invalid(error) from None
         async with self._database.write() as db:

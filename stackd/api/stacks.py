@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from functools import partial
 from typing import Any, NamedTuple, TypeVar
 from urllib.parse import quote
 
@@ -193,8 +192,7 @@ class Stacks:
         return Answer(body, headers=(("Location", view.url(call, row)),))
 
     async def _offload(self, work: Callable[..., T], *given: Any) -> T:
-        """Whatever works with templates: it may take seconds, and others are answered meanwhile."""
-        return await self._service.env.offload(partial(work, *given))
+        return await self._service.offload(work, *given)
 
     async def _wanted(self, call: Call, body: Row, former: Wanted | None = None) -> Wanted:
         """What a request asks for, with what it may import. Raises TemplateFault."""

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import re
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
-from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 import msgspec
@@ -158,8 +157,7 @@ class CloudFormation:
         return Answer(answer(NAMESPACE, action, shown, call.request_id), headers=(XML,))
 
     async def _offload(self, work: Callable[..., T], *given: Any) -> T:
-        """Whatever works with templates: others are answered meanwhile."""
-        return await self._service.env.offload(partial(work, *given))
+        return await self._service.offload(work, *given)
 
     async def _fetched(self, call: Call, url: str) -> str:
         """The template that an object of the caller's project is: `aws cloudformation deploy --s3-bucket` puts long ones there. Raises QueryFault."""

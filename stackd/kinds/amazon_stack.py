@@ -27,7 +27,9 @@ class AmazonStack(Nested):
         """The template's text."""
         url = str(task.properties["TemplateURL"])
         text = stacks.wanted_of(task.stack["wanted"]).files.get(url)
-        return {"template": text or await sources.text_at(task.service, task.stack, url)}
+        if text is None:
+            text = await sources.text_at(task.service, task.stack, url)
+        return {"template": text}
 
     async def prepare(self, task: Task) -> None:
         """The same."""

@@ -59,7 +59,7 @@ class Nested(Kind):
 
     async def prepare(self, task: Task) -> None:
         """Raise TemplateFault for what cannot be a stack."""
-        await constraints.check(task, await task.service.env.offload(lambda: self._check(task)))
+        await constraints.check(task, await task.service.offload(self._check, task))
 
     def _check(self, task: Task) -> Design:
         facts = {"name": task.own_name(), "id": "", "project_id": task.stack["project_id"]}
@@ -187,7 +187,7 @@ class Nested(Kind):
         inner = await self.inner(task)
         async with task.service.database.read() as db:
             held = await stacks.resources_of(db, inner["id"])
-        outputs = await task.service.env.offload(lambda: stacks.outputs(inner, held))
+        outputs = await task.service.offload(stacks.outputs, inner, held)
         told = {**outputs.values, "outputs": outputs.values}
         told = {"stack_name": inner["name"], "OS::stack_id": inner["id"], **told}
         if asked := _asked(task):

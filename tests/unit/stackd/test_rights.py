@@ -10,7 +10,8 @@ import msgspec
 
 from core.api.context import RequestContext
 from core.identity import Identity
-from tests.compute_site import PROJECTS
+from core.service_identity import on_behalf
+from tests.compute_site import IMAGE, NETWORK, PROJECTS
 from tests.stack_site import StackSite, for_test, resource, store_template, template_of
 
 
@@ -218,3 +219,25 @@ def test_stacks_within_hide_what_those_around_them_do(site: StackSite) -> None:
             assert secret not in str(site.stack("GET", path + part).body), (one, part)
         for action in ("DescribeStacks", "GetTemplate", "DescribeStackEvents"):
             assert secret not in str(site.aws(action, StackName=one["id"]))
+
+
+def test_access_rules_are_not_passed_by_way_of_a_stack(site: StackSite) -> None:
+    """Who may only ask this API opens no console, and learns nothing of what another one has."""
+    server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
+    site.make(template_of({"urls": {"get_attr": ["one", "console_urls"]}}, one=server))
+    size = {
+        "type": "string",
+        "default": "none",
+        "constraints": [{"custom_constraint": "nova.flavor"}],
+    }
+    body = {"template": template_of() | {"parameters": {"size": size}}}
+    path = f"/orchestration/v1/{PROJECTS['demo']}{site.path()}"
+    for is_ruled in (False, True):
+        identity = msgspec.structs.replace(
+            on_behalf(PROJECTS["demo"], "u"), access_limited=is_ruled
+        )
+        context = RequestContext(site.stackd.policy, identity)
+        _, shown = site.run(site.service.apps.ask(context, "GET", path))
+        assert ("token=" in str(shown)) != is_ruled
+        status, _ = site.run(site.service.apps.ask(context, "PUT", f"{path}/preview", body))
+        assert status == (200 if is_ruled else 400)

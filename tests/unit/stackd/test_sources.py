@@ -71,3 +71,30 @@ def test_files_come_from_a_container(site: StackSite) -> None:
     assert "only an administrator" in stack["stack_status_reason"]
     body = {"template": template_of(), "files_container": "nowhere"}
     assert site.stack("POST", "/validate", body).status == 400
+
+
+def test_a_container_may_have_folders_and_empty_files(site: StackSite) -> None:
+    for name in ("folder/", "empty.txt"):
+        store_template(site, "other", b"", name)
+    body = {"template": template_of({"it": {"get_file": "empty.txt"}}, a=for_test())}
+    reply = site.stack("POST", "/validate", {**body, "files_container": "other-box"}, who="other")
+    assert reply.status == 200, reply
+
+
+def test_an_empty_file_lends_no_rights_to_what_is_at_its_address(
+    site: StackSite, web: WebServer
+) -> None:
+    web.files["/leaf"], url = LEAF, f"{web.url}/leaf"
+    template = template_of(inner=resource("AWS::CloudFormation::Stack", TemplateURL=url))
+    assert site.make(template, who="demo:admin", files={url: ""})["stack_status"] == "CREATE_FAILED"
+    assert not web.asked
+
+
+def test_certificates_are_not_read_for_each_address(
+    site: StackSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """That holds the thread that answers everybody for as long as twenty requests do."""
+    body = {"template_url": "http://127.0.0.2/t.yaml"}
+    site.stack("POST", "/validate", body)
+    monkeypatch.delattr("ssl.create_default_context")
+    assert "not public" in site.stack("POST", "/validate", body).body["error"]["message"]
