@@ -62,9 +62,7 @@ class Decoder:
         self._signature = ""
         self._hash = hashlib.sha256()
         self._lines: list[bytes] = []  # trailer lines, for their signature
-        self._parted = (
-            False  # an empty line followed them: the last, or the one before their signature
-        )
+        self._parted = False  # an empty line has followed them
 
     def feed(self, data: bytes) -> list[bytes]:
         """Take a piece of the encoded body, return the decoded pieces in it. Raises S3Error."""
