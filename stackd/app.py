@@ -54,7 +54,7 @@ def routes_of(service: Service) -> list[Route]:
     )
     found = [route for one in several for route in one.routes()]
     return [
-        route._replace(handler=for_readers(route.handler))
+        route._replace(handler=for_readers(service, route.handler))
         if route.method == "GET" and route.rule != PUBLIC
         else route
         for route in found

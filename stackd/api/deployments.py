@@ -13,7 +13,6 @@ from core.api.shape import Shape, nullable, plain_object, text
 from core.database import Connection
 from core.rows import Row
 from stackd import configs, deployments
-from stackd.api import view
 from stackd.api.finding import own
 from stackd.configs import time_text
 from stackd.fault import StackFault
@@ -103,8 +102,7 @@ class Deployments:
         own(call)
         async with self._database.read() as db:
             held = await self._of(db, call, call.variables["server_id"])
-            told = await deployments.told_of(db, held)
-        return {"metadata": view.told(call, {"project_id": call.identity.project_id}, told)}
+            return {"metadata": await deployments.told_of(db, held)}
 
     async def create(self, call: Call) -> dict[str, Any]:
         """Give a server a configuration."""

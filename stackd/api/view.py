@@ -1,4 +1,4 @@
-"""Stacks, resources and events as their users see them. Pure but for the address in the call."""
+"""Stacks, resources and events as their users see them."""
 
 from __future__ import annotations
 
@@ -8,36 +8,45 @@ from urllib.parse import quote
 
 import sqlalchemy as sa
 
+from core import rows
 from core.api.call import Answer, Call
 from core.api.route import Handler
 from core.rows import Row
 from stackd import masking, stacks
 from stackd.configs import time_text
 from stackd.fault import ODD, TemplateFault
+from stackd.kinds.amazon_user import ACCESS_KEY
 from stackd.kinds.kind import own_name
 from stackd.kinds.nested import Nested
 from stackd.kinds.table import kind_of
 from stackd.masking import HIDDEN
+from stackd.service import Service
 from stackd.template import Output
 from stackd.wanted import Design
 
-SIGNAL = re.compile(r"rsw1\.[\w=-]+")
+SIGNAL = r"rsw1\.[\w=-]+"
 
 
-def told(call: Call, owner: Row, value: Any) -> Any:
-    """What a stack tells; who may not signal gets no address at which anybody may."""
-    if call.may("resource:signal", {"project_id": owner["project_id"]}):
+async def told(service: Service, call: Call, value: Any) -> Any:
+    """What stacks tell; who may not signal gets no address at which anybody may, and no key that writes to buckets."""
+    project_id, resources = call.identity.project_id, stacks.RESOURCES
+    if call.may("resource:signal", {"project_id": project_id}):
         return value
-    return masking.masked(value, SIGNAL)
+    own = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
+    of_keys = resources.c.kind == ACCESS_KEY, resources.c.stack_id.in_(own)
+    async with service.database.read() as db:
+        held = await rows.rows(db, sa.select(resources.c.data).where(*of_keys))
+    keys = (re.escape(one["data"]["key"]) for one in held if one["data"].get("key"))
+    return masking.masked(value, re.compile("|".join((SIGNAL, *keys))))
 
 
-def for_readers(handler: Handler) -> Handler:
-    """An operation that shows something: the same, wherever a template has put such an address."""
+def for_readers(service: Service, handler: Handler) -> Handler:
+    """An operation that shows something: the same, wherever a template has put such an address or key."""
 
     async def answer(call: Call) -> Any:
         found = await handler(call)
         is_whole = isinstance(found, Answer)  # the way to somewhere else
-        return found if is_whole else told(call, {"project_id": call.identity.project_id}, found)
+        return found if is_whole else await told(service, call, found)
 
     return answer
 

@@ -152,8 +152,7 @@ class CloudFormation:
             raise invalid(
                 f"the request has not the form that it must have ({error!r:.80})"
             ) from error
-        own = {"project_id": call.identity.project_id}
-        shown = None if result is None else told(call, own, result)
+        shown = None if result is None else await told(self._service, call, result)
         return Answer(answer(NAMESPACE, action, shown, call.request_id), headers=(XML,))
 
     async def _offload(self, work: Callable[..., T], *given: Any) -> T:

@@ -118,4 +118,5 @@ class AccessKey(IamKind):
         return {"SecretAccessKey": task.data.get("key"), "UserName": task.properties["UserName"]}
 
 
-KINDS: dict[str, Kind] = {"AWS::IAM::AccessKey": AccessKey(), "AWS::IAM::User": User()}
+ACCESS_KEY = "AWS::IAM::AccessKey"
+KINDS: dict[str, Kind] = {ACCESS_KEY: AccessKey(), "AWS::IAM::User": User()}

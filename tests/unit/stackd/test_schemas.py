@@ -240,6 +240,10 @@ def test_a_user_of_buckets_and_its_key(identity: StackSite) -> None:
     assert "only an administrator" in site.make(template(), "two")["stack_status_reason"]
     first = ids(site, site.make(template(), who="demo:admin"))["key"]
     assert holder(first).secret == site.told()["secret"]
+    path = f"/stacks/one/{site.seen_stack('one')['id']}"
+    for part in ("", "/outputs/secret", "/resources/key"):
+        read = site.stack("GET", path + part, who="demo:reader")
+        assert (read.status, holder(first).secret in str(read.body)) == (200, False)
     assert ids(site, site.change(template(Status="Inactive"), who="demo:admin"))["key"] == first
     assert holder(first) is None
     second = ids(site, site.change(template(Serial=2), who="demo:admin"))["key"]
