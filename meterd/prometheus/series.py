@@ -199,7 +199,7 @@ async def matching(database: Database, sight: Sight, matchers: Sequence[Matcher]
     fits = condition_of(matchers)
     found: list[Found] = []
     known = set[int]()  # hashes: so many labels would keep the collector of garbage busy
-    for source in (_sent(sight, name), _own(sight, name)):
+    for source in (_sent(sight, name), _own(sight, name, matchers)):
         async with database.read() as db:
             ids = [row["id"] for row in await rows.rows(db, source.ids)]
         for at in range(0, len(ids), AT_ONCE):
@@ -233,7 +233,7 @@ def _sent(sight: Sight, name: str | None) -> Source:
     return Source(ids, every, SERIES.c.id, lambda row: Found(row["id"], row["labels"]), seen)
 
 
-def _own(sight: Sight, name: str | None) -> Source:
+def _own(sight: Sight, name: str | None, matchers: Sequence[Matcher]) -> Source:
     now = (RESOURCES.c.id == METRICS.c.resource_id) & RESOURCES.c.revision_end_us.is_(None)
     columns: list[sa.ColumnElement[Any]] = [METRICS.c.id, METRICS.c.name, METRICS.c.unit]
     columns.append(RESOURCES.c.id.label("row_id"))
@@ -249,7 +249,23 @@ def _own(sight: Sight, name: str | None) -> Source:
         # what Prometheus does not have in names is `_` there, and that is any character to LIKE
         same = METRICS.c.name.like(name.removeprefix(OWN))
         ids = ids.where(same if is_ours else sa.false())
+    ids = ids.where(*_of_one(matchers))
     return Source(ids, every, METRICS.c.id, _measured, {sight.project_id})
+
+
+def _of_one(matchers: Sequence[Matcher]) -> list[sa.ColumnElement[bool]]:
+    """Who asks about one resource or one server has no others' metrics read: the work would grow with the cloud."""
+    named = {
+        label: value
+        for label, operator, value in matchers
+        if operator == "=" and value and value.isprintable()
+    }
+    resource = RESOURCES.c.original_resource_id
+    found = [resource == named["resource"]] if "resource" in named else []
+    if "instance" in named:
+        server = sa.cast(RESOURCES.c.attributes["instance_id"].as_string(), sa.String)
+        found.append((resource == named["instance"]) | (server == named["instance"]))
+    return found
 
 
 def name_of(meter: str) -> str:

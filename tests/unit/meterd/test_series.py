@@ -10,6 +10,7 @@ from urllib.parse import urlencode
 import cramjam
 import msgspec
 import pytest
+import sqlalchemy as sa
 
 from core import rows
 from meterd.prometheus import remote_write, series
@@ -227,6 +228,33 @@ def test_resources_that_are_called_alike_stay_apart(site: MeterSite) -> None:
     found = ask(site, "query", who="admin", query=query)["result"]
     assert len(found) == 2
     assert all(series.LABEL.fullmatch(name) for one in found for name in one["metric"])
+
+
+@pytest.mark.parametrize(("label", "first"), [("resource", "1"), ("instance", "2")])
+def test_who_asks_about_one_has_no_others_read(site: MeterSite, label: str, first: str) -> None:
+    """A server's disk is found by the server, and what is no part of one by itself."""
+    server, disk, other = (f"{first}{number}111111-2222-3333-4444-555555555555" for number in "abc")
+    metrics = {}
+    for name in (server, disk, other):
+        kind = "instance_disk" if name == disk else "generic"
+        wanted = {"id": name, "metrics": {"near": {"archive_policy_name": "low"}}}
+        part = {"instance_id": server, "name": "vda"} if name == disk else {}
+        made = site.metric("POST", f"/v1/resource/{kind}", wanted | part, who="admin")
+        metrics[name] = made.body["metrics"]["near"]
+    asked: list[str] = []
+
+    def note(*told: Any) -> None:
+        asked.append(str(told[3]))
+
+    sa.event.listen(sa.Engine, "before_cursor_execute", note)
+    try:
+        sight = Sight(PROJECTS["admin"], of_all=True)
+        found = site.run(series.matching(site.database, sight, [(label, "=", server)]))
+    finally:
+        sa.event.remove(sa.Engine, "before_cursor_execute", note)
+    names = (server, disk) if label == "instance" else (server,)
+    assert {one.metric_id for one in found} == {metrics[name] for name in names}
+    assert (metrics[server] in str(asked), metrics[other] in str(asked)) == (True, False)
 
 
 def test_an_alarm_may_be_about_what_a_program_sends(site: MeterSite) -> None:
