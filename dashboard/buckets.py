@@ -205,7 +205,7 @@ async def one_object(visit: Visit, link: str = "", life: str = "") -> Response:
         picture=picture,
         reachable=reachable,
         has_key=account is not None,
-        lives=list(LIVES_S),
+        lives=LIVES_S,
         link=link,
         life=life,
         versions=versions,

@@ -252,6 +252,12 @@ class Console:
             return access.led(f"{PREFIX}/overview", access.kept(request, moved.token))
         if path in {"", "/"}:
             return access.led(f"{PREFIX}/overview")
+        if (visit.field("shown_in") or visit.query.get("shown_in")) not in {
+            None,
+            session.project_id,
+        }:
+            told = f"Nothing was done: that page was of another project, and you are in {session.project_name} now."
+            raise Refused("OtherProject", told)
         page, visit.place = page_of(method, path)
         if not session.project_id and not path.startswith(WITHOUT_PROJECT):
             return await show(visit, "nowhere.html")
@@ -297,6 +303,8 @@ class Console:
             return access.led(f"{PREFIX}/login{where}", *access.forgotten(request))
         missing = isinstance(error, NotFound)
         status = 404 if missing else 400 if isinstance(error, Refused) else 503
+        if error.code == "OtherProject":
+            status = 409
         try:
             return await show(visit, "failure.html", status, error=error, missing=missing)
         except RingstackError:  # not logged in, or nobody answers

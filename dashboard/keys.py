@@ -25,6 +25,12 @@ def _credentials(visit: Visit) -> str:
     return f"/identity/v3/users/{visit.session.user_id}/application_credentials"
 
 
+def _after(visit: Visit, days: int) -> str:
+    """The time (UTC) in so many days."""
+    now = dt.datetime.fromtimestamp(visit.site.env.wall_us() / 1e6, dt.UTC)
+    return f"{now + dt.timedelta(days=days):%Y-%m-%dT%H:%M:%S}"
+
+
 async def _own(visit: Visit) -> list[str]:
     """The visitor's access keys for this project."""
     listed = checked(SERVICE, await visit.ask("GET", _top(visit))).body["credentials"]
@@ -50,6 +56,7 @@ async def keys(
         made=made,
         credential=credential,
         lives=list(LIVES_DAYS),
+        soonest=_after(visit, min(filter(None, LIVES_DAYS.values()))),
         message=message,
         name=visit.field("name") if message else "",
         site=visit.object_site,
@@ -94,8 +101,7 @@ async def make_credential(visit: Visit) -> Response:
         if not wanted["roles"]:
             raise Refused("NoRole", "Choose what it may do: without a role it would open nothing.")
         if days:
-            now = dt.datetime.fromtimestamp(visit.site.env.wall_us() / 1e6, dt.UTC)
-            wanted["expires_at"] = f"{now + dt.timedelta(days=days):%Y-%m-%dT%H:%M:%SZ}"
+            wanted["expires_at"] = f"{_after(visit, days)}Z"
         reply = await visit.ask("POST", _credentials(visit), {"application_credential": wanted})
         made = checked(SERVICE, reply).body["application_credential"]
     except Refused as error:

@@ -10,7 +10,7 @@ from urllib.parse import quote
 from core.errors import RingstackError
 from core.http_message import Response
 from dashboard import access, lanes
-from dashboard.page import show
+from dashboard.page import shell, show
 from dashboard.servers import server_names, usable
 from dashboard.visit import PREFIX, Visit, checked, end_each
 
@@ -127,14 +127,26 @@ async def delete(visit: Visit) -> Response:
     if chosen and visit.field("sure") != "yes":
         found = [await ask(visit, "GET", f"/networks/{quote(one, safe='')}") for one in chosen]
         items = [(one["network"]["id"], one["network"]["name"]) for one in found]
-        return await show(visit, "sure.html", kind="network", items=items, plural="networks")
+        before = [
+            f"openstack router remove port {shell(port['device_id'])} {port['id']}"
+            for one, _ in items
+            for port in await _ways_out(visit, one)
+        ]
+        return await show(
+            visit, "sure.html", kind="network", items=items, plural="networks", before=before
+        )
     await end_each(chosen, lambda one: _end(visit, quote(one, safe="")))
     return access.led(f"{PREFIX}/networks")
 
 
-async def _end(visit: Visit, network: str) -> None:
+async def _ways_out(visit: Visit, network: str) -> list[dict[str, Any]]:
+    """The ports by which routers are on a network."""
     query = f"/ports?network_id={network}&device_owner=network:router_interface"
-    for port in (await ask(visit, "GET", query))["ports"]:
+    return list((await ask(visit, "GET", query))["ports"])
+
+
+async def _end(visit: Visit, network: str) -> None:
+    for port in await _ways_out(visit, network):
         path = f"/routers/{port['device_id']}/remove_router_interface"
         await ask(visit, "PUT", path, {"port_id": port["id"]})
     await ask(visit, "DELETE", f"/networks/{network}")

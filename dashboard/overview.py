@@ -52,7 +52,9 @@ class Limit(NamedTuple):
         """How much of how much."""
         if self.unit == "disk":
             return ""
-        scale = {"B": 1, "MiB": 1 << 20, "GB": 10**9}.get(self.unit)
+        scale = {"B": 1, "GB": 10**9}.get(self.unit)
+        if self.unit == "MiB":  # as sizes of servers are said
+            return f"{self.used:,.0f} of {self.most:,.0f} MB"
         if scale is None:
             return f"{self.used:,.0f} of {self.most:,.0f}"
         return f"{size(int(self.used * scale))} of {size(int(self.most * scale))}"

@@ -68,7 +68,9 @@ def addresses_of(server: dict[str, Any]) -> list[tuple[str, str]]:
         for network, ports in server["addresses"].items()
         for one in ports
     ]
-    return [(address, network) for _, address, network in sorted(found)]
+    return [
+        (one, network if is_inside else "from outside") for is_inside, one, network in sorted(found)
+    ]
 
 
 class Disk(NamedTuple):

@@ -54,12 +54,18 @@ TURNS = 1000
 
 
 def check_page(text: str) -> None:
-    """What holds for every page: one heading, no script in it, ids that are no one else's, and boxes that the bar above them counts."""
+    """What holds for every page: one heading, no script in it, ids that are no one else's, a command beside its forms, and boxes that the bar above them counts."""
     page = html.fromstring(text)
     assert len(page.xpath("//h1")) == 1
     assert page.xpath("//@*[starts-with(name(), 'on')] | //script[not(@src)] | //@style") == []
     ids = page.xpath("//@id")
     assert len(ids) == len(set(ids))
+    assert page.xpath("//*[@class='cmd'][count(pre) > 9]") == []  # the style sheet knows no more
+    if page.xpath("//nav") and page.xpath("//main//form[@method='post']"):
+        asks_again = page.xpath(
+            "//title[starts-with(., 'Sure?')]"
+        )  # after a page that has shown it
+        assert asks_again or page.xpath("//*[@class='cmd']/pre")
     counted = "ancestor::*[contains(concat(' ', @class, ' '), ' list ')]//div[@class='bulk']"
     assert page.xpath(f"//tbody//input[@type='checkbox'][not({counted})]") == []
 

@@ -11,7 +11,7 @@ const format = async (file) => {
   }
   return file.name.toLowerCase().endsWith(".vhd") ? "vhd" : "raw"; // a fixed one has its sign at its end
 };
-const post = (place, fields) => fetch(place, { method: "POST", body: new URLSearchParams(fields) });
+const post = (place, fields) => fetch(place, { method: "POST", body: new URLSearchParams({ ...fields, shown_in: shownIn() }) });
 const send = (place, file) => new Promise((resolve, reject) => {
   const request = new XMLHttpRequest();
   request.open("PUT", place);

@@ -1,6 +1,7 @@
 // Uploads from the page of a bucket: dropped or chosen, several at once, large files in parts.
 // A file that was cut off goes on where it was when the same one is chosen again. The object store gets the bytes directly.
 const drop = document.getElementById("drop"), tray = document.getElementById("tray"), work = document.getElementById("work");
+const waiting = tray.querySelector("[role=alert]");
 const { place } = drop.dataset, prefix = decodeURIComponent(drop.dataset.prefix);
 const AT_ONCE = 4, TRIES = 6, ROWS = 100, PART = 16 * 2 ** 20, PARTS = 1000;
 const SVG = "http://www.w3.org/2000/svg";
@@ -21,8 +22,14 @@ const flush = async () => {
   if (asked.length) setTimeout(flush, 0);
   try {
     const body = JSON.stringify(batch.map(({ method, name, query }) => ({ method, name, query })));
-    const answer = await fetch(`${place}/sign`, { method: "POST", headers: { "Content-Type": "application/json" }, body });
-    if (!answer.ok) throw new Error(answer.status === 401 ? "log in again in another tab" : `the console answered ${answer.status}`);
+    let answer;
+    for (;;) { // everything waits while the log-in has ended, or is in another project
+      answer = await fetch(`${place}/sign?shown_in=${shownIn()}`, { method: "POST", headers: { "Content-Type": "application/json" }, body });
+      waiting.hidden = stopped || ![401, 409].includes(answer.status);
+      if (waiting.hidden) break;
+      await pause(2);
+    }
+    if (!answer.ok) throw new Error(`the console answered ${answer.status}`);
     const urls = await answer.json();
     batch.forEach((one, index) => one.resolve(urls[index]));
   } catch (error) { for (const one of batch) one.reject(error); }

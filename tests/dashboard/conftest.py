@@ -1,11 +1,13 @@
-"""One cloud for all pages."""
+"""One cloud for all pages, and a browser."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
+from typing import Any
 
 import pytest
 
+from tests.dashboard import browser
 from tests.dashboard.visitor import Visitor
 from tests.running_cloud import RunningCloud
 
@@ -25,3 +27,28 @@ def admin(cloud: RunningCloud) -> Visitor:
     visitor = Visitor(cloud)
     assert visitor.log_in("admin", cloud.env["OS_PASSWORD"]).path == "/console/overview"
     return visitor
+
+
+@pytest.fixture(scope="module")
+def guests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
+    """A cloud with an image, flavors and networks, as `ringstack up` makes it."""
+    running = RunningCloud(tmp_path_factory.mktemp("guests") / "data")
+    running.up(guests=True)
+    yield running
+    running.end()
+
+
+@pytest.fixture(scope="module")
+def chromium() -> Iterator[Any]:
+    """A browser without a window."""
+    with browser.started() as found:
+        yield found
+
+
+@pytest.fixture
+def page(chromium: Any, cloud: RunningCloud) -> Iterator[Any]:
+    """A page of the owner, logged in; what `browser.watch` finds fails the test."""
+    with chromium.new_context(accept_downloads=True) as context:
+        complaints = browser.watch(context, cloud)
+        yield browser.logged_in(context, cloud)
+    assert complaints == []

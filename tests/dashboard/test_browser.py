@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
+import filecmp
 import hashlib
 import importlib
+import itertools
 import json
 import os
-import shutil
-import site
-from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from tests import installing
+from tests.dashboard import browser
 from tests.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-PACKAGES = ("playwright==1.66.1", "axe-playwright-python==0.1.8")
 HOSTILE = "<img src=x onerror=alert(1)>.txt"
 PLACES = (
     *("buckets", "keys", "servers", "servers/new", "volumes", "networks", "none"),
@@ -29,43 +27,6 @@ PLACES = (
 )
 OF_BUCKET = ("versions", "access", "lifecycle", "protection", "website")
 VIEWS = [(320, "light"), (320, "dark"), (1024, "dark"), (1600, "light")]
-
-
-@pytest.fixture(scope="module")
-def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Any]:
-    """A browser without a window."""
-    installing.debian(lambda: set() if shutil.which("chromium") else {"chromium"})
-    commands = installing.environment(Path("/var/tmp/ringstack-tests-browser"), *PACKAGES)
-    for directory in commands.parent.glob("lib/python*/site-packages"):
-        site.addsitedir(str(directory))
-    playwright = importlib.import_module("playwright.sync_api")
-    with playwright.sync_playwright() as started:
-        browser = started.chromium.launch(
-            executable_path=shutil.which("chromium"), args=["--no-sandbox"]
-        )
-        yield browser
-        browser.close()
-
-
-@pytest.fixture
-def page(chromium: Any, cloud: RunningCloud) -> Iterator[Any]:
-    """A page of the owner, logged in; complaints of the browser and dialogs fail the test."""
-    context = chromium.new_context(accept_downloads=True)
-    opened, complaints = context.new_page(), []
-    opened.on("pageerror", lambda error: complaints.append(str(error)))
-    opened.on("dialog", lambda dialog: complaints.append(dialog.message))
-    opened.on(
-        "console",
-        lambda told: complaints.append(told.text) if "Content Security" in told.text else None,
-    )
-    opened.goto(cloud.env["OS_AUTH_URL"].removesuffix("/identity/v3") + "/console")
-    opened.get_by_label("Name").fill("admin")
-    opened.get_by_label("Password").fill(cloud.env["OS_PASSWORD"])
-    opened.keyboard.press("Enter")
-    opened.wait_for_url("**/console/overview")
-    yield opened
-    context.close()
-    assert complaints == []
 
 
 def make_bucket(page: Any, name: str) -> None:
@@ -272,3 +233,53 @@ def test_everybody_can_read_every_page(page: Any, tmp_path: Path) -> None:
                 *(place, width, scheme, 0),
                 [],
             )
+
+
+def test_the_way_back_repeats_nothing(page: Any) -> None:
+    """Not the form that was sent; and after the log-out it shows nothing."""
+    page.goto(page.url.replace("overview", "security-groups"))
+    page.get_by_label("Name of a new group").fill("once")
+    page.get_by_role("button", name="Make a group").click()
+    page.wait_for_url("**/security-group/*")
+    page.go_back()
+    page.go_forward()
+    page.go_back()
+    assert page.get_by_role("link", name="once", exact=True).count() == 1
+    page.get_by_role("button", name="Log out").click()
+    page.wait_for_url("**/console/login")
+    page.go_back()
+    assert page.get_by_role("heading", level=1).text_content() == "Log in to Ringstack"
+
+
+def test_a_form_does_nothing_in_another_project_than_its_own(page: Any) -> None:
+    """Two tabs share a log-in, and one of them changes the project."""
+    page.goto(page.url.replace("overview", "security-groups"))
+    other = page.context.new_page()
+    other.goto(page.url)
+    other.get_by_label("Project", exact=True).select_option(label="demo")
+    other.wait_for_url("**/console/overview")
+    page.get_by_label("Name of a new group").fill("astray")
+    page.get_by_role("button", name="Make a group").click()
+    page.get_by_text("you are in demo now").wait_for()
+    other.goto(other.url.replace("overview", "security-groups"))
+    assert other.get_by_role("link", name="astray").count() == 0
+
+
+def test_an_upload_outlives_its_token(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
+    """It ends between the beginning and the parts: the page says so, and goes on after a log-in in another tab."""
+    make_bucket(page, "outlived")
+    (tmp_path / "large").write_bytes(os.urandom(20 << 20))
+    [cookie], asked = page.context.cookies(), itertools.count()
+
+    def sign(route: Any) -> None:
+        if next(asked) == 1:
+            cloud.run("openstack", "token", "revoke", cookie["value"])
+        route.continue_()
+
+    page.route("**/sign?*", sign)
+    page.locator("input[type=file][multiple]").set_input_files(tmp_path / "large")
+    page.get_by_role("link", name="Log in to it again").wait_for()
+    browser.logged_in(page.context, cloud)
+    page.get_by_role("link", name="large", exact=True).wait_for(timeout=60_000)
+    cloud.run("aws", "s3", "cp", "s3://outlived/large", tmp_path / "back")
+    assert filecmp.cmp(tmp_path / "large", tmp_path / "back", shallow=False)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from tests.dashboard.test_machines import until
@@ -11,15 +9,6 @@ from tests.dashboard.visitor import Visitor
 from tests.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-
-
-@pytest.fixture(scope="module")
-def guests(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
-    """A cloud with an image, flavors and networks, as `ringstack up` makes it."""
-    running = RunningCloud(tmp_path_factory.mktemp("guests") / "data")
-    running.up(guests=True)
-    yield running
-    running.end()
 
 
 def test_a_server_by_the_console_alone(guests: RunningCloud) -> None:

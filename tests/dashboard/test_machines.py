@@ -125,6 +125,6 @@ def test_addresses_for_the_outside_come_first() -> None:
         {"addr": "192.0.2.7", "OS-EXT-IPS:type": "floating"},
     ]
     assert addresses_of({"addresses": {"own": ports}}) == [
-        ("192.0.2.7", "own"),
+        ("192.0.2.7", "from outside"),
         ("10.0.0.2", "own"),
     ]

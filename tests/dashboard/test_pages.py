@@ -108,7 +108,7 @@ def test_names_of_every_kind(admin: Visitor) -> None:
 def test_keys(admin: Visitor) -> None:
     """The secret is shown once; a key that was deleted is gone."""
     made = admin.post("/console/keys")
-    [shell] = made.values("//pre[@class='c1']/text()")
+    [shell] = made.values("//*[@role='status']//pre[@class='c1']/text()")
     access = shell.partition("AWS_ACCESS_KEY_ID=")[2].split()[0]
     secret = shell.partition("AWS_SECRET_ACCESS_KEY=")[2].split()[0]
     page = admin.get("/console/keys")
@@ -243,7 +243,7 @@ def test_the_commands_of_a_bucket_do_what_they_say(admin: Visitor, cloud: Runnin
             cloud.run("bash", "-c", f"set -e\n{commands[at]}")
         return admin.get(page).main
 
-    assert "Old versions are kept" in work(f"{place}/versions")
+    assert "Old versions are kept" in work(f"{place}/versions", 0, 1)
     for body in (b"1", b"2", b"3"):
         put(admin, name, "it's", body)
     versions = admin.get(f"{place}/object?name=it's").values("//td/a[contains(., 'UTC')]/@href")
