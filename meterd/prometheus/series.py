@@ -27,6 +27,7 @@ from meterd.service import Service
 SERIES, METRICS, RESOURCES = tables.series, tables.metric, tables.resource
 NAME = "__name__"
 OWN = "ceilometer_"  # with which the names of the cloud's metrics begin
+ABOUT = ("resource", "instance")  # labels that say which one thing a series is about
 
 KEEP_S = 31 * 86_400  # of what programs send
 SEEN_US = 86_400 * 1_000_000  # a series that is sent is written down as such so often
@@ -196,10 +197,15 @@ async def matching(database: Database, sight: Sight, matchers: Sequence[Matcher]
     name = next(
         (value for label, operator, value in matchers if (label, operator) == (NAME, "=")), None
     )
+    named = {  # the database leaves out what is about others, or the work would grow with the cloud
+        label: value
+        for label, operator, value in matchers
+        if label in ABOUT and operator == "=" and value and value.isprintable()
+    }
     fits = condition_of(matchers)
     found: list[Found] = []
     known = set[int]()  # hashes: so many labels would keep the collector of garbage busy
-    for source in (_sent(sight, name), _own(sight, name, matchers)):
+    for source in (_sent(sight, name, named), _own(sight, name, named)):
         async with database.read() as db:
             ids = [row["id"] for row in await rows.rows(db, source.ids)]
         for at in range(0, len(ids), AT_ONCE):
@@ -223,17 +229,18 @@ async def matching(database: Database, sight: Sight, matchers: Sequence[Matcher]
     return found
 
 
-def _sent(sight: Sight, name: str | None) -> Source:
+def _sent(sight: Sight, name: str | None, named: Labels) -> Source:
     seen = {sight.project_id} | ({SERVICE.project_id} if sight.of_all else set())
     ids = sa.select(SERIES.c.id).where(SERIES.c.project_id.in_(seen))
     if name is not None:
         ids = ids.where(SERIES.c.name == name)
+    ids = ids.where(*(SERIES.c.labels[one].as_string() == value for one, value in named.items()))
     columns = SERIES.c.id, SERIES.c.id.label("row_id"), SERIES.c.project_id, SERIES.c.labels
     every = sa.select(*columns)
     return Source(ids, every, SERIES.c.id, lambda row: Found(row["id"], row["labels"]), seen)
 
 
-def _own(sight: Sight, name: str | None, matchers: Sequence[Matcher]) -> Source:
+def _own(sight: Sight, name: str | None, named: Labels) -> Source:
     now = (RESOURCES.c.id == METRICS.c.resource_id) & RESOURCES.c.revision_end_us.is_(None)
     columns: list[sa.ColumnElement[Any]] = [METRICS.c.id, METRICS.c.name, METRICS.c.unit]
     columns.append(RESOURCES.c.id.label("row_id"))
@@ -249,23 +256,13 @@ def _own(sight: Sight, name: str | None, matchers: Sequence[Matcher]) -> Source:
         # what Prometheus does not have in names is `_` there, and that is any character to LIKE
         same = METRICS.c.name.like(name.removeprefix(OWN))
         ids = ids.where(same if is_ours else sa.false())
-    ids = ids.where(*_of_one(matchers))
-    return Source(ids, every, METRICS.c.id, _measured, {sight.project_id})
-
-
-def _of_one(matchers: Sequence[Matcher]) -> list[sa.ColumnElement[bool]]:
-    """Who asks about one resource or one server has no others' metrics read: the work would grow with the cloud."""
-    named = {
-        label: value
-        for label, operator, value in matchers
-        if operator == "=" and value and value.isprintable()
-    }
     resource = RESOURCES.c.original_resource_id
-    found = [resource == named["resource"]] if "resource" in named else []
+    if "resource" in named:
+        ids = ids.where(resource == named["resource"])
     if "instance" in named:
         server = sa.cast(RESOURCES.c.attributes["instance_id"].as_string(), sa.String)
-        found.append((resource == named["instance"]) | (server == named["instance"]))
-    return found
+        ids = ids.where((resource == named["instance"]) | (server == named["instance"]))
+    return Source(ids, every, METRICS.c.id, _measured, {sight.project_id})
 
 
 def name_of(meter: str) -> str:

@@ -241,6 +241,8 @@ def test_who_asks_about_one_has_no_others_read(site: MeterSite, label: str, firs
         part = {"instance_id": server, "name": "vda"} if name == disk else {}
         made = site.metric("POST", f"/v1/resource/{kind}", wanted | part, who="admin")
         metrics[name] = made.body["metrics"]["near"]
+    sent = {one: {"__name__": "near", label: one} for one in (server, other)}
+    known = site.run(series.ids_of(site.meterd, PROJECTS["admin"], sent))
     asked: list[str] = []
 
     def note(*told: Any) -> None:
@@ -253,8 +255,9 @@ def test_who_asks_about_one_has_no_others_read(site: MeterSite, label: str, firs
     finally:
         sa.event.remove(sa.Engine, "before_cursor_execute", note)
     names = (server, disk) if label == "instance" else (server,)
-    assert {one.metric_id for one in found} == {metrics[name] for name in names}
-    assert (metrics[server] in str(asked), metrics[other] in str(asked)) == (True, False)
+    assert {one.metric_id for one in found} == {known[server].metric_id, *map(metrics.get, names)}
+    ids = metrics[server], metrics[other], known[other].metric_id
+    assert [one in str(asked) for one in ids] == [True, False, False]
 
 
 def test_an_alarm_may_be_about_what_a_program_sends(site: MeterSite) -> None:
