@@ -13,7 +13,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # After `sudo make`, whoever owns the clone can go on installing without.
 HAND_OVER = [ -O . ] || [ "$$(id -u)" != 0 ] || chown -hR --reference=. $(VENV)
 
-.PHONY: help setup dev guests install up test long fmt lint types imports tidy quick sim databases api system bench clean
+.PHONY: help setup dev guests install up test long fmt lint types imports tidy quick sim databases api system bench pictures clean
 
 help: ## Show this list
 	@awk -F':.*## ' '/^[a-z]+:.*## / {printf "  make %-8s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -81,6 +81,9 @@ system: dev ## Real processes under faults
 
 bench: $(RUN_STAMP) ## Load benchmark
 	@$(BIN)/ringstack bench object
+
+pictures: dev ## The pictures of docs/console.md, made anew
+	@$(BIN)/python -m tests.dashboard.pictures
 
 clean: ## Remove the virtual environment and caches
 	@rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis

@@ -1,0 +1,93 @@
+"""`make pictures`: those of docs/console.md anew, of a cloud that is made for them and removed again."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import tempfile
+from pathlib import Path
+from typing import NamedTuple
+
+from tests import installing
+from tests.dashboard import browser
+from tests.dashboard.things import Things, wait
+from tests.running_cloud import RunningCloud
+
+PICTURES = Path(__file__).parents[2] / "docs" / "pictures"
+FILES = {
+    "photos": [f"2026/lisbon/IMG_{4100 + 7 * number}.jpeg" for number in range(9)],
+    "backups": [f"wiki/2026-03-{day:02}.tar.zst" for day in range(1, 8)],
+    "website": ["index.html", "style.css", "logo.svg"],
+}
+
+
+class Picture(NamedTuple):
+    """`page` is below the console; `{web}` in it is the id of that server."""
+
+    page: str
+    scheme: str = "light"
+    width: int = 1200
+    height: int = 770
+
+
+WANTED = {
+    "overview": Picture("overview"),
+    "bucket": Picture("bucket/photos?prefix=2026/lisbon/"),
+    "server": Picture("server/{web}", "dark"),
+    "ring": Picture("ring", "dark"),
+    "telephone": Picture("networks/map", width=320, height=560),
+}
+
+
+def fill(cloud: RunningCloud) -> dict[str, str]:
+    """What a small team might have; the ids of its servers."""
+    things, chance = Things(cloud), random.Random(1)
+    for bucket, names in FILES.items():
+        things.s3.create_bucket(Bucket=bucket)
+        for name in names:
+            size = chance.randrange(2_000, 9_000) * (1 if bucket == "website" else 700)
+            things.s3.put_object(Bucket=bucket, Key=name, Body=chance.randbytes(size))
+    post, private = things.post, things.id_of("network", "private")
+    [router] = things.all("router")
+    post("/console/networks", name="backend", range="10.20.0.0/24", way=router["id"])
+    backend, outside = things.id_of("network", "backend"), things.id_of("network", "public")
+    kind = {"image": things.id_of("image", "guest"), "flavor": things.id_of("flavor", "tiny")}
+    post("/console/servers", name="database", network=backend, **kind)
+    post("/console/servers", name="web", network=private, outside=outside, key="*", **kind)
+    things.settle("server")
+    servers = {name: things.id_of("server", name) for name in ("web", "database")}
+    for name, server in (("uploads", "web"), ("tables", "database")):
+        volume = things.make("volume", "volume", name=name, size=20)
+        post(f"/console/volume/{volume}/attach", server=servers[server])
+    things.settle("volume", "server")
+    wait(lambda: "login:" in things.visitor.get(f"/console/server/{servers['web']}").main)
+    return servers
+
+
+def take(cloud: RunningCloud, servers: dict[str, str]) -> None:
+    """Each with few colours: a third of the bytes."""
+    PICTURES.mkdir(exist_ok=True)
+    with browser.started() as chromium:
+        page = browser.logged_in(chromium.new_context(locale="en-GB", timezone_id="UTC"), cloud)
+        for name, one in WANTED.items():
+            page.set_viewport_size({"width": one.width, "height": one.height})
+            page.emulate_media(color_scheme=one.scheme, reduced_motion="reduce")
+            page.goto(f"{browser.site_of(cloud)}/console/{one.page.format_map(servers)}")
+            path = PICTURES / f"console-{name}.png"
+            page.screenshot(path=path)
+            installing.run("pngquant", "--force", "--strip", "--nofs", "--output", path, "64", path)
+
+
+def main() -> None:
+    installing.debian(lambda: set() if shutil.which("pngquant") else {"pngquant"})
+    with tempfile.TemporaryDirectory() as directory:
+        cloud = RunningCloud(Path(directory) / "data")
+        cloud.up("--name", "attic", guests=True)
+        try:
+            take(cloud, fill(cloud))
+        finally:
+            cloud.down()
+
+
+if __name__ == "__main__":
+    main()
