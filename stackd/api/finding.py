@@ -33,7 +33,9 @@ async def found(db: Connection, call: Call) -> Row:
         by_id = (table.c.id == name) & (sa.true() if sees_all else mine)
         statement = sa.select(table).where(mine & (table.c.name == name) | by_id)
         statement = statement.where(table.c.deleted_us == 0)
-        row = await rows.first(db, statement.order_by(table.c.owner_id.is_not(None)))
+        # an id counts first: anybody in a project may call a stack by that of another
+        order = table.c.id != name, table.c.owner_id.is_not(None)
+        row = await rows.first(db, statement.order_by(*order))
     else:
         row = await rows.first(db, sa.select(table).where(mine, table.c.id == stack_id))
         row = None if row is not None and name not in {row["name"], row["id"]} else row

@@ -195,7 +195,7 @@ class CloudFormation:
         statement = sa.select(table).where(
             table.c.project_id == call.identity.project_id, sa.or_(alive, table.c.id == wanted)
         )
-        row = await rows.first(db, statement)
+        row = await rows.first(db, statement.order_by(table.c.id != wanted))  # an id counts first
         if row is None:
             raise invalid(f"Stack with id {name[:500]} does not exist")
         return row

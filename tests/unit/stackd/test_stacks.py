@@ -268,3 +268,14 @@ def test_an_environment_may_say_nothing(site: StackSite, text: str) -> None:
     assert site.stack("POST", "/stacks", body).status == 201
     named = body | {"environment_files": ["e"], "files": {"e": text}, "stack_name": "two"}
     assert site.stack("POST", "/stacks", named).status == 201
+
+
+def test_an_id_means_its_stack_whatever_others_are_called(site: StackSite) -> None:
+    """Clients delete by id, and anybody in the project may name a stack."""
+    empty = template_of()
+    ids = (site.make(empty, f"meant{number}")["id"] for number in range(40))
+    meant = next(one for one in ids if one[0].isalpha())  # as names must begin
+    site.make(empty, meant)
+    assert site.stack("GET", f"/stacks/{meant}").headers["location"].endswith(f"/{meant}")
+    [described] = site.aws("DescribeStacks", StackName=meant)["Stacks"]
+    assert described["StackName"].startswith("meant")
