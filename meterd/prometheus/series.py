@@ -207,7 +207,7 @@ async def matching(database: Database, sight: Sight, matchers: Sequence[Matcher]
     known = set[int]()  # hashes: so many labels would keep the collector of garbage busy
     for source in (_sent(sight, name, named), _own(sight, name, named)):
         async with database.read() as db:
-            ids = [row["id"] for row in await rows.rows(db, source.ids)]
+            ids = [row["id"] for row in await rows.rows(db, source.ids.order_by(source.key))]
         for at in range(0, len(ids), AT_ONCE):
             some = source.rows.where(source.key.in_(ids[at : at + AT_ONCE]))
             async with database.read() as db:
@@ -277,7 +277,9 @@ def _measured(row: Row) -> Found:
 def _labels(row: Row) -> Labels:
     """As Ceilometer's exporter has them."""
     parts, attributes = row["name"].split("."), row["attributes"]
-    resource = row["original_resource_id"]
+    resource, server = row["original_resource_id"], attributes.get("instance_id")
+    if not isinstance(server, str):  # databases would spell it otherwise, and not find it
+        server = ""
     told: dict[str, Any] = {
         LEADING.sub("_", STRANGE.sub("_", parts[0])): parts[2] if len(parts) > 2 else resource,
         NAME: name_of(row["name"]),
@@ -288,8 +290,7 @@ def _labels(row: Row) -> Labels:
         "user": row["user_id"],
         "unit": row["unit"],
         "resource": resource,
-        "instance": attributes.get("instance_id")
-        or resource,  # a server's with its disks and interfaces
+        "instance": server or resource,  # a server's with its disks and interfaces
         "vm_instance": attributes.get("host"),
         "resource_name": attributes.get("display_name") or attributes.get("name"),
         "server_group": attributes.get("server_group"),

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -258,6 +259,28 @@ def test_who_asks_about_one_has_no_others_read(site: MeterSite, label: str, firs
     assert {one.metric_id for one in found} == {known[server].metric_id, *map(metrics.get, names)}
     ids = metrics[server], metrics[other], known[other].metric_id
     assert [one in str(asked) for one in ids] == [True, False, False]
+
+
+def test_equal_finds_what_a_pattern_finds(site: MeterSite, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The database narrows by the one and not by the other: whatever type an attribute has, and whichever of two alike is read first."""
+    monkeypatch.setattr(series, "AT_ONCE", 1)
+    kind = {"name": "flagged", "attributes": {"instance_id": {"type": "bool", "required": True}}}
+    assert site.metric("POST", "/v1/resource_type", kind, who="admin").status == 201
+    metrics = {f"same{number}": {"archive_policy_name": "low"} for number in range(8)}
+    wanted = {"id": "twin", "project_id": PROJECTS["demo"], "instance_id": True, "metrics": metrics}
+    for who in ("demo", "admin"):
+        assert site.metric("POST", "/v1/resource/flagged", wanted, who=who).status == 201
+    site.run(series.ids_of(site.meterd, PROJECTS["demo"], {"odd": UP | {"instance": "1"}}))
+
+    def found(who: str, *matcher: str) -> list[series.Found]:
+        label, operator, value = matcher
+        sight = Sight(PROJECTS[who], of_all=who == "admin")
+        return list(site.run(series.matching(site.database, sight, [(label, operator, value)])))
+
+    for label, value in itertools.product(series.ABOUT, ("twin", "True", "1", "")):
+        for who in ("demo", "admin", "other"):
+            assert found(who, label, "=", value) == found(who, label, "=~", value)
+    assert [len(found(who, "resource", "=", "twin")) for who in ("demo", "other")] == [16, 0]
 
 
 def test_an_alarm_may_be_about_what_a_program_sends(site: MeterSite) -> None:
