@@ -252,11 +252,9 @@ class Console:
             return access.led(f"{PREFIX}/overview", access.kept(request, moved.token))
         if path in {"", "/"}:
             return access.led(f"{PREFIX}/overview")
-        if (visit.field("shown_in") or visit.query.get("shown_in")) not in {
-            None,
-            session.project_id,
-        }:
-            told = f"Nothing was done: that page was of another project, and you are in {session.project_name} now."
+        if (visit.field("shown_in") or visit.query.get("shown_in")) not in {None, session.mark}:
+            now = f"you are {session.user_name} in {session.project_name or 'no project'} now"
+            told = f"Nothing was done: that page was of another log-in or project, and {now}."
             raise Refused("OtherProject", told)
         page, visit.place = page_of(method, path)
         if not session.project_id and not path.startswith(WITHOUT_PROJECT):

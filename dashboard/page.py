@@ -5,7 +5,10 @@ from __future__ import annotations
 import datetime as dt
 import gzip
 import hashlib
+import json
+import re
 import shlex
+from html import escape
 from pathlib import Path
 from typing import Any
 
@@ -22,6 +25,10 @@ ASSETS = {path.name: path.read_bytes() for path in sorted((HERE / "assets").iter
 STAMP = hashlib.sha256(b"".join(ASSETS.values())).hexdigest()[:12]
 PACKED_BYTES_MIN = 1000
 PACKED_LEVEL = 4  # a list of a hundred names: 0.6 ms
+# for what no client does; the token goes by a pipe, as everybody on a machine can read arguments
+CURL = """openstack token issue -f value -c id | sed 's/^/X-Auth-Token: /' |
+  curl -fsS -H @- ${OS_CACERT:+--cacert "$OS_CACERT"} \\\n  """
+FORM = re.compile(r'<form [^>]*method="post"[^>]*>')
 UNITS = ("B", "KB", "MB", "GB", "TB", "PB")
 
 
@@ -60,6 +67,20 @@ def shell(text: str) -> str:
     return f"$'{''.join(escaped)}'"
 
 
+def aws(given: dict[str, Any]) -> str:
+    """Parameters for `aws s3api`. As an option, `file://…` would stand for what is in that file of who runs it; in JSON all stands for itself."""
+    if all(isinstance(one, str) and "://" not in one for one in given.values()):
+        options = (re.sub("(?=[A-Z])", "-", name).lower() for name in given)
+        pairs = zip(options, given.values(), strict=True)
+        return " \\\n  ".join(f"-{option}={shell(value)}" for option, value in pairs)
+    return f"--cli-input-json {shell(json.dumps(given))}"
+
+
+def last(name: str) -> str:
+    """A name at the end of a command, where it is taken for no option."""
+    return f"-- {shell(name)}" if name.startswith("-") else shell(name)
+
+
 def is_harmless(name: str) -> bool:
     """A program that is given this name takes it for no option, and stores nothing outside its directory."""
     return not name.startswith("-") and ".." not in name.split("/")
@@ -82,11 +103,13 @@ TEMPLATES.filters |= {
     "moment": moment,
     "took": took,
     "shell": shell,
+    "aws": aws,
+    "last": last,
     "sent": sent,
     "duration": duration,
 }
 TEMPLATES.tests |= {"harmless": is_harmless, "reachable": is_reachable}
-TEMPLATES.globals |= {"prefix": PREFIX, "assets": f"{PREFIX}/assets/{STAMP}"}
+TEMPLATES.globals |= {"prefix": PREFIX, "curl": CURL, "assets": f"{PREFIX}/assets/{STAMP}"}
 
 
 async def show(visit: Visit, template: str, status: int = 200, **shown: Any) -> Response:
@@ -113,6 +136,9 @@ async def ask_first(visit: Visit, title: str, warning: str, button: str, back: s
 def bare(visit: Visit, template: str, status: int = 200, **shown: Any) -> Response:
     """A page for anybody."""
     text = TEMPLATES.get_template(template).render(visit=visit, **shown)
+    if "session" in shown:  # here, so that no form can forget it
+        mark = f'<input type="hidden" name="shown_in" value="{escape(shown["session"].mark)}">'
+        text = FORM.sub(lambda found: found[0] + mark, text)
     return Response(status, [("Content-Type", "text/html; charset=utf-8")], text.encode())
 
 

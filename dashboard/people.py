@@ -20,6 +20,7 @@ ROLES = {
     "reader": "looks only",
     "manager": "as a member",
     "admin": "runs the whole cloud",
+    "ResellerAdmin": "reaches the buckets of all projects",
 }
 
 

@@ -6,7 +6,6 @@ project has is refused.
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 from xml.sax.saxutils import escape
@@ -100,10 +99,9 @@ async def account_of(visit: Visit) -> Account:
 
 def _no_key(session: Session) -> str:
     """Readers may use a key and not make one."""
-    names = f"--user {shlex.quote(session.user_name)} --project {shlex.quote(session.project_name)}"
     return (
         "This needs a key for S3, which you may not make yourself. An administrator can make it for you: "
-        f"openstack ec2 credentials create {names}"
+        f"openstack ec2 credentials create --user {session.user_id} --project {session.project_id}"
     )
 
 

@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 import re
 from typing import Any, NamedTuple
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from core.errors import Refused, RingstackError
 from core.http_message import Response
 from dashboard import access
 from dashboard.page import show
-from dashboard.visit import PREFIX, Visit, checked, end_each
+from dashboard.visit import PREFIX, Visit, checked, end_each, is_number
 
 SERVICE, NETWORK, IMAGE = "The compute service", "The network service", "The image service"
 VOLUMES = "The block storage service"
@@ -25,6 +25,7 @@ LOG_CHARS = 20_000  # of these lines: a server may write without ends
 CONTROLS = re.compile(
     r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1b[ -/]*[0-~]?|[\0-\x08\x0b-\x1f\x7f]"
 )
+DETACH_S = 30  # for so long a page waits for a disk to go
 NEW_KEY = "*"  # no key has this name
 ACTIONS: dict[str, Any] = {
     "start": {"os-start": None},
@@ -79,18 +80,34 @@ class Disk(NamedTuple):
     id: str
     name: str
     device: str = ""
+    change: str = ""  # what is being done to it
 
 
-def disks_of(server: dict[str, Any], volumes: list[dict[str, Any]]) -> list[Disk]:
+def disks_of(
+    server: dict[str, Any], volumes: list[dict[str, Any]], leaving: str = ""
+) -> list[Disk]:
     """The volumes of a server, of which those in `volumes` are known by name. Pure."""
-    known = {
-        one["id"]: Disk(one["id"], one["name"] or one["id"], held["device"] or "")
-        for one in volumes
-        for held in one["attachments"]
-        if held["server_id"] == server["id"]
-    }
+    known = {}
+    for one in volumes:
+        held = (at["device"] for at in one["attachments"] if at["server_id"] == server["id"])
+        change = "attaching" if one["status"] in {"reserved", "attaching"} else ""
+        change = "detaching" if one["id"] == leaving else change
+        known[one["id"]] = Disk(one["id"], one["name"] or one["id"], next(held, "") or "", change)
     chosen = [one["id"] for one in server["os-extended-volumes:volumes_attached"]]
     return [known.get(one) or Disk(one, one) for one in chosen]
+
+
+def detaching(visit: Visit, volume_id: str) -> str:
+    """The query of the page after a detachment: no API tells of one before it is over, nor of one that a guest refuses."""
+    until_s = visit.site.env.wall_us() // 1_000_000 + DETACH_S
+    return urlencode({"leaving": volume_id, "until": until_s})
+
+
+def leaving_of(visit: Visit) -> str:
+    """The volume that a page is to wait for, see `detaching`."""
+    until_s = visit.query.get("until", "")
+    waits = is_number(until_s) and visit.site.env.wall_us() < int(until_s) * 1_000_000
+    return visit.query.get("leaving", "") if waits else ""
 
 
 async def _ask(visit: Visit, method: str, path: str, body: Any = None) -> Any:
@@ -245,7 +262,7 @@ async def server(visit: Visit, private_key: str = "") -> Response:
         addresses=addresses_of(found),
         outside=outside,
         door=addresses_of(found)[0][0] if is_open else "",
-        disks=disks_of(found, volumes),
+        disks=disks_of(found, volumes, leaving_of(visit)),
         free=[one for one in volumes if one["status"] == "available"],
         log=CONTROLS.sub("", log[-LOG_CHARS:]),
         private_key=private_key,

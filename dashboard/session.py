@@ -24,6 +24,11 @@ class Session(NamedTuple):
         return f"AUTH_{self.project_id}"
 
     @property
+    def mark(self) -> str:
+        """Who and where: tabs share a log-in, so each page says for whom it was made."""
+        return f"{self.user_id}.{self.project_id}"
+
+    @property
     def writes(self) -> bool:
         """Whether to show what changes buckets; the object store decides who may."""
         return not WRITERS.isdisjoint(self.roles)

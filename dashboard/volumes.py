@@ -13,7 +13,7 @@ from dashboard import access
 from dashboard.page import show
 from dashboard.servers import TOP as COMPUTE
 from dashboard.servers import VERSION as COMPUTE_VERSION
-from dashboard.servers import server_names
+from dashboard.servers import detaching, leaving_of, server_names
 from dashboard.visit import PREFIX, Visit, checked, end_each, is_number
 
 SERVICE = "The block storage service"
@@ -115,6 +115,8 @@ async def volume(visit: Visit, message: str = "") -> Response:
         server_names(visit),
     )
     shown = found["volume"]
+    if shown["status"] == "in-use" and leaving_of(visit) == shown["id"]:
+        shown["status"] = "detaching"
     past = past_of(shown, types["volume_types"], visit.site.env.wall_us())
     marks = {}
     if past is not None:
@@ -134,7 +136,7 @@ async def volume(visit: Visit, message: str = "") -> Response:
         servers=servers,
         past=past,
         marks=marks,
-        passing=shown["status"] in PASSING,
+        passing=any(one["status"] in PASSING for one in (shown, *snapshots["snapshots"])),
         place=f"{PREFIX}/volume/{name}",
         message=message,
     )
@@ -156,7 +158,8 @@ async def _done(visit: Visit) -> str:
     own = f"{PREFIX}/volume/{name}"
     if action in {"attach", "detach"}:
         await _plug(visit, name, is_wanted=action == "attach")
-        return access.own_page(visit.field("back") or own)
+        back = access.own_page(visit.field("back") or own)
+        return back if action == "attach" else f"{back}?{detaching(visit, visit.place['volume'])}"
     if action == "then":
         await ask(visit, "POST", "/volumes", {"volume": _as_it_was(visit)})
         return f"{PREFIX}/volumes"

@@ -66,6 +66,7 @@ def check_page(text: str) -> None:
             "//title[starts-with(., 'Sure?')]"
         )  # after a page that has shown it
         assert asks_again or page.xpath("//*[@class='cmd']/pre")
+        assert page.xpath("//form[@method='post'][not(input[@name='shown_in'])]") == []
     counted = "ancestor::*[contains(concat(' ', @class, ' '), ' list ')]//div[@class='bulk']"
     assert page.xpath(f"//tbody//input[@type='checkbox'][not({counted})]") == []
 

@@ -65,9 +65,7 @@ addEventListener("change", (event) => {
   if (event.target.closest("thead")) for (const one of list.querySelectorAll("tbody [type=checkbox]")) one.checked = event.target.checked;
   count(list);
 });
-// Tabs share the log-in: a form says which project its page was of.
-const shownIn = () => document.body.dataset.project ?? "";
-addEventListener("formdata", (event) => { if (event.target.getAttribute("method") === "post") event.formData.set("shown_in", shownIn()); });
+const shownIn = () => document.body.dataset.mark; // what scripts send says for whom the page was made, as its forms do
 let went = -9999;
 addEventListener("keydown", (event) => {
   if (event.target.matches("input, textarea, select") || event.ctrlKey || event.metaKey || event.altKey) return;

@@ -14,7 +14,7 @@ const format = async (file) => {
 const post = (place, fields) => fetch(place, { method: "POST", body: new URLSearchParams({ ...fields, shown_in: shownIn() }) });
 const send = (place, file) => new Promise((resolve, reject) => {
   const request = new XMLHttpRequest();
-  request.open("PUT", place);
+  request.open("PUT", `${place}?shown_in=${shownIn()}`);
   request.upload.onprogress = (event) => {
     const share = file.size ? event.loaded / file.size : 1;
     meter.querySelector("rect").setAttribute("width", String(100 * share));

@@ -23,7 +23,7 @@ const flush = async () => {
   try {
     const body = JSON.stringify(batch.map(({ method, name, query }) => ({ method, name, query })));
     let answer;
-    for (;;) { // everything waits while the log-in has ended, or is in another project
+    for (;;) { // everything waits while the log-in has ended, or is somebody else's or in another project
       answer = await fetch(`${place}/sign?shown_in=${shownIn()}`, { method: "POST", headers: { "Content-Type": "application/json" }, body });
       waiting.hidden = stopped || ![401, 409].includes(answer.status);
       if (waiting.hidden) break;

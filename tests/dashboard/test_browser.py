@@ -260,7 +260,7 @@ def test_a_form_does_nothing_in_another_project_than_its_own(page: Any) -> None:
     other.wait_for_url("**/console/overview")
     page.get_by_label("Name of a new group").fill("astray")
     page.get_by_role("button", name="Make a group").click()
-    page.get_by_text("you are in demo now").wait_for()
+    page.get_by_text("you are admin in demo now").wait_for()
     other.goto(other.url.replace("overview", "security-groups"))
     assert other.get_by_role("link", name="astray").count() == 0
 

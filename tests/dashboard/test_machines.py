@@ -107,11 +107,24 @@ def test_what_a_server_does_counts_more_than_what_it_was() -> None:
 def test_a_server_has_its_disks_by_name() -> None:
     """Of all volumes those that it has, and by id what the list did not reach."""
     volumes = [
-        {"id": "a", "name": "data", "attachments": [{"server_id": "s", "device": "/dev/vdb"}]},
-        {"id": "b", "name": "other", "attachments": [{"server_id": "t", "device": "/dev/vdb"}]},
+        {
+            "id": "a",
+            "name": "data",
+            "status": "in-use",
+            "attachments": [{"server_id": "s", "device": "/dev/vdb"}],
+        },
+        {
+            "id": "b",
+            "name": "other",
+            "status": "in-use",
+            "attachments": [{"server_id": "t", "device": "/dev/vdb"}],
+        },
     ]
     server = {"id": "s", "os-extended-volumes:volumes_attached": [{"id": "a"}, {"id": "c"}]}
-    assert disks_of(server, volumes) == [("a", "data", "/dev/vdb"), ("c", "c", "")]
+    assert disks_of(server, volumes) == [("a", "data", "/dev/vdb", ""), ("c", "c", "", "")]
+    assert disks_of(server, volumes, "a")[0].change == "detaching"
+    volumes.append({"id": "c", "name": "new", "status": "reserved", "attachments": []})
+    assert disks_of(server, volumes)[1] == ("c", "new", "", "attaching")
 
 
 def test_last_words_without_what_only_a_terminal_understands() -> None:

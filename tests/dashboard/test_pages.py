@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import json
+from pathlib import Path
 from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 from urllib.request import Request, urlopen
 
 import pytest
 
 from core.s3_signature import FOR_ORIGIN
+from dashboard.visit import sent
 from tests.dashboard.visitor import Visitor
 from tests.running_cloud import RunningCloud
 
@@ -258,3 +260,52 @@ def test_the_commands_of_a_bucket_do_what_they_say(admin: Visitor, cloud: Runnin
     assert "https://app.example.org GET, HEAD" in work(f"{place}/website")
     cloud.run("aws", "s3", "rm", f"s3://{name}/it's")
     assert "None here" in work(f"{place}/versions")
+
+
+@pytest.mark.parametrize("name", ["file://secret", "-a?versionId=null"])
+def test_commands_take_a_name_for_nothing_else(
+    admin: Visitor, cloud: RunningCloud, tmp_path: Path, name: str
+) -> None:
+    """`aws` reads `--key file://…` from the disk of who runs it, and would tell all who list the bucket."""
+    bucket = f"literal-{len(name)}"
+    place = f"/console/bucket/{bucket}"
+    (tmp_path / "secret").write_text("told")
+
+    def run(page: str, deed: str) -> str:
+        [command] = [one for one in admin.get(page).values("//pre/text()") if deed in one]
+        return cloud.run("bash", "-c", command, cwd=tmp_path).stdout
+
+    admin.post("/console/buckets", name=bucket)
+    run(f"{place}/versions", "put-bucket-versioning")
+    for body in (b"1", b"2"):
+        put(admin, bucket, name, body)
+    own = f"{place}/object?{urlencode({'name': name})}"
+    run(admin.get(own).values("//td/a[contains(., 'UTC')]/@href")[-1], "copy-object")
+    assert [one["Key"] for one in json.loads(run(own, "list-object"))["Versions"]] == [name] * 3
+    admin.post(f"{place}/delete", object=[sent(name)], sure="yes")
+    run(f"{place}/versions", "delete-object")
+    assert "None here" in admin.get(f"{place}/versions").main
+    admin.post(f"{place}/website/serve", index="index.html", error=name)
+    run(f"{place}/website", "index.html")
+    assert admin.get(f"{place}/website").values("//input[@name='error']/@value") == [name]
+
+
+def test_commands_stay_in_the_domain_of_their_page(admin: Visitor, cloud: RunningCloud) -> None:
+    """As the form does: who manages another domain chooses the names there."""
+    cloud.run("openstack", "domain", "create", "abroad")
+    for domain in ("abroad", "default"):
+        cloud.run("openstack", "group", "create", "--domain", domain, "staff")
+    [command] = [one for one in admin.get("/console/people").values("//pre/text()") if "--group" in one]  # fmt: skip
+    cloud.run("bash", "-c", command.replace("NAME", "staff"))
+    assert "staff member" in admin.get("/console/people").main
+
+
+def test_the_command_that_sets_a_mapping(admin: Visitor, cloud: RunningCloud) -> None:
+    """It ends well, as that of the client does not."""
+    admin.post("/console/providers", name="firm", issuer="https://firm.test", claim="email")
+    admin.post("/console/mappings", name="later")
+    command = admin.get("/console/provider/firm").values("//pre[@class='c3']/text()")[0]
+    cloud.run("bash", "-c", command.replace("MAPPING", "later").replace("PROTOCOL", "openid"))
+    assert admin.get("/console/provider/firm").values("//main//option[@selected]/text()") == [
+        "later"
+    ]

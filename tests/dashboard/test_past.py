@@ -7,6 +7,10 @@ from typing import Any
 
 import pytest
 
+from blockd import snapshots, volumes
+from core.http_message import Request
+from dashboard.servers import DETACH_S, detaching
+from dashboard.visit import Visit
 from dashboard.volumes import past_of
 from tests.console_site import ConsoleSite, Person
 from volume.port import BLOCK_BYTES, BLOCK_STORAGE
@@ -95,3 +99,26 @@ def test_how_far_back_a_volume_goes() -> None:
     assert past_of(volume, types, noon_us) is None
     assert past_of({**volume, "source_volid": "x"}, types, noon_us + 7200_000_000) is None
     assert past_of({**volume, "volume_type": "none"}, types, noon_us + 7200_000_000) is None
+
+
+def test_the_page_looks_again_while_something_is_under_way(site: ConsoleSite) -> None:
+    """A snapshot that is being taken; and a detachment, of which no API tells, for a while."""
+    admin, again = Person(site), "//meta[@http-equiv='refresh']/@content"
+    volume = made(site, admin, name="busy")
+    place, path = f"/console/volume/{volume}", f"/volume/v3/{'a' * 32}"
+    site.ask(admin, "POST", f"{path}/snapshots", {"snapshot": {"volume_id": volume}})
+    assert not admin.until(place, "Restore").values(again)
+
+    async def put(table: Any, status: str, chosen: Any) -> None:
+        async with site.database.write() as db:
+            await db.execute(table.update().where(chosen).values(status=status))
+
+    for status in ("creating", "available"):
+        site.run(put(snapshots.TABLE, status, snapshots.TABLE.c.volume_id == volume))
+        assert bool(admin.get(place).values(again)) == (status == "creating")
+    site.run(put(volumes.TABLE, "in-use", volumes.TABLE.c.id == volume))
+    after = f"{place}?{detaching(Visit(site.site, Request('GET', '/', '', {}), {}), volume)}"
+    page = admin.get(after)
+    assert ("busy detaching" in page.main, page.values(again)) == (True, ["3"])
+    site.env.advance(DETACH_S + 1)
+    assert not admin.get(after).values(again)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from collections.abc import Iterator
 
 import pytest
@@ -292,3 +293,27 @@ def test_who_runs_no_cloud_sees_no_providers(site: ConsoleSite, admin: Person) -
     member = Person(site, "visitor", let_in(admin, "visitor"))
     assert "Only who runs this cloud" in member.get("/console/providers").main
     assert member.post("/console/mappings", name="own").status == 400
+
+
+def test_a_page_does_nothing_for_another_log_in(site: ConsoleSite, admin: Person) -> None:
+    """Without any script; and uploads, which say the same, do not go on in the name of who comes next."""
+    password, tabs = let_in(admin, "next"), Person(site)
+    page = tabs.get("/console/keys")
+    [mark] = set(page.values("//input[@name='shown_in']/@value | //body/@data-mark"))
+    assert tabs.post("/console/keys", shown_in=mark).status == 200
+    tabs.log_in("next", password)
+    refused = tabs.post("/console/keys", shown_in=mark)
+    assert (refused.status, "you are next in admin now" in refused.main) == (409, True)
+    assert tabs.post(f"/console/bucket/any/sign?shown_in={mark}").status == 409
+
+
+def test_commands_for_an_administrator_name_people_by_id(site: ConsoleSite, admin: Person) -> None:
+    """Names are anybody's choice, and another domain may have the same."""
+    name = "x; touch owned"
+    password = let_in(admin, name, "reader")
+    shown = Person(site, name, password).get("/console/keys").values("//code/text()")
+    grants = f"//tr[contains(., '{name}')]//input[@name='grant']/@value"
+    admin.post("/console/people/take", grant=admin.get("/console/people").values(grants))
+    shown += Person(site, name, password).get("/console/keys").values("//code/text()")
+    commands = [one for one in shown if "--user" in one]
+    assert [bool(re.search("--user [0-9a-f]{32} ", one)) for one in commands] == [True, True]
