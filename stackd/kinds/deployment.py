@@ -157,9 +157,12 @@ class Deployment(Handle):
         await rows.update(db, deployments.TABLE, row["id"], columns)
 
     async def tell(self, task: Task) -> dict[str, Any]:
-        """What the agent has said, by the names of outputs."""
-        row = await self._row(task)
-        return dict.fromkeys(self.attributes) | (row["output_values"] if row else {})
+        """What the agent has said, by the names of outputs; null for those that it has left out."""
+        async with task.service.database.read() as db:
+            row = await rows.by_id(db, deployments.TABLE, task.row["id"])
+            config = await rows.by_id(db, configs.TABLE, row["config_id"]) if row else None
+        outputs = [str(one.get("name")) for one in (config or {}).get("outputs") or ()]
+        return dict.fromkeys((*self.attributes, *outputs)) | (row["output_values"] if row else {})
 
     async def remove(self, task: Task) -> None:
         """Have the server undo it, if that is wanted."""

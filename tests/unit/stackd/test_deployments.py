@@ -148,6 +148,19 @@ def test_structured_configurations_for_several_servers(site: StackSite) -> None:
         assert told["config"] == {"greeting": "hello", "list": [None]}
 
 
+def test_a_group_tells_by_name_also_the_outputs_that_nobody_has_given(site: StackSite) -> None:
+    """Who goes through them finds an object, whether or not the servers have answered."""
+    config = resource("OS::Heat::SoftwareConfig", config="true", outputs=[{"name": "result"}])
+    group = resource(
+        "OS::Heat::SoftwareDeploymentGroup",
+        config={"get_resource": "config"},
+        servers={"a": "server-a", "b": "server-b"},
+        signal_transport="NO_SIGNAL",
+    )
+    site.make(template_of({"all": {"get_attr": ["group", "result"]}}, config=config, group=group))
+    assert site.told() == {"all": {"a": None, "b": None}}
+
+
 def test_nobody_waits_for_a_deployment_whose_stack_has_failed(site: StackSite) -> None:
     """It has failed, too. Until then the server's metadata have it, as its agent reads them."""
     begun(site, template())
