@@ -41,6 +41,7 @@ from tests import installing, nbd_tools
 CAPACITY = Capacity(2, 2048, 10, "QEMU", 0, "host-1")
 SERVER = "0b6a8f1e-0000-4000-8000-00000000f001"
 PORT = "33333333-1111-4111-8111-111111111111"
+LIBVIRTD = "l ä"  # its directory: people call them so
 TAP = "tap33333333-11"
 Body = Callable[[Hypervisor, Path], Awaitable[None]]
 
@@ -61,7 +62,7 @@ async def by_libvirt(root: Path) -> AsyncIterator[Hypervisor]:
     await namespace.ensure(name)
     for words in (("tuntap", "add", TAP, "mode", "tap"), ("link", "set", TAP, "up")):
         subprocess.run(["ip", "-n", name, *words], check=True)
-    daemon = Libvirtd(root / "l ä", name)  # people call directories so
+    daemon = Libvirtd(root / LIBVIRTD, name)
     (root / "m").mkdir()
     await daemon.start(str(uuid.uuid4()))
     hypervisor = LibvirtHypervisor(

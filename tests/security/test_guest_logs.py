@@ -16,7 +16,7 @@ from computed.port import Domain
 from core.real import RealEnv
 from networkd.agent.dnsmasq import LOG_BYTES_MAX as DNSMASQ_LOG_BYTES_MAX
 from networkd.agent.dnsmasq import Dnsmasqs
-from tests.contract.test_hypervisor import SERVER, Exports, by_libvirt
+from tests.contract.test_hypervisor import LIBVIRTD, SERVER, Exports, by_libvirt
 
 # 16-bit code that sends a segment of memory to the first serial port, again and again
 NOISE = bytes.fromhex("fa31c08ed8baf803fcbe007cb90040f36eebf6").ljust(510, b"A") + b"\x55\xaa"
@@ -55,7 +55,7 @@ def test_a_libvirtd_of_an_older_version_is_replaced(tmp_path: Path) -> None:
     """It outlives the cloud that was killed, and knows nothing of a virtlogd."""
 
     async def body() -> None:
-        directory = tmp_path / "lv"
+        directory = tmp_path / LIBVIRTD
         async with asyncio.timeout(100), by_libvirt(tmp_path) as hypervisor:
             daemon, uuid = Libvirtd(directory, ""), host_uuid(directory)
             first = daemon.pid()
@@ -101,13 +101,13 @@ def test_a_guest_that_writes_for_ever_fills_no_disk(tmp_path: Path) -> None:
             assert sum(one.stat().st_size for one in written) <= (1 + LOGS_OLD) * LOG_BYTES_MAX
             await hypervisor.destroy(SERVER)
             assert not list(log.parent.glob(f"{SERVER}.log*"))
-            daemon = Libvirtd(tmp_path / "lv", "")
-            pid = int((tmp_path / "lv" / "virtlogd.pid").read_text())
+            daemon = Libvirtd(tmp_path / LIBVIRTD, "")
+            pid = int((tmp_path / LIBVIRTD / "virtlogd.pid").read_text())
             os.kill(pid, signal.SIGKILL)
             while Path(f"/proc/{pid}/exe").exists():
                 await asyncio.sleep(0.01)
-            await daemon.start(host_uuid(tmp_path / "lv"))
-            assert int((tmp_path / "lv" / "virtlogd.pid").read_text()) != pid
+            await daemon.start(host_uuid(tmp_path / LIBVIRTD))
+            assert int((tmp_path / LIBVIRTD / "virtlogd.pid").read_text()) != pid
             await hypervisor.define(domain)
             await hypervisor.start(SERVER)
         exports.close()
@@ -121,9 +121,9 @@ def test_a_libvirtd_of_an_older_version_is_started_anew(tmp_path: Path) -> None:
 
     async def body() -> None:
         async with by_libvirt(tmp_path):
-            daemon = Libvirtd(tmp_path / "lv", "")
-            before, etc = daemon.pid(), tmp_path / "lv" / "etc"
-            logger = int((tmp_path / "lv" / "virtlogd.pid").read_text())
+            daemon = Libvirtd(tmp_path / LIBVIRTD, "")
+            before, etc = daemon.pid(), tmp_path / LIBVIRTD / "etc"
+            logger = int((tmp_path / LIBVIRTD / "virtlogd.pid").read_text())
             os.kill(logger, signal.SIGKILL)
             while Path(f"/proc/{logger}/exe").exists():
                 await asyncio.sleep(0.01)
