@@ -9,8 +9,6 @@ asked are those in the operator's `DATA/federation.yaml`, never a URL from a tok
 from __future__ import annotations
 
 import base64
-import urllib.error
-import urllib.request
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -20,7 +18,8 @@ import msgspec
 
 from core.api.fault import Fault, unauthorized
 from core.env import Env
-from core.errors import Corrupt
+from core.errors import Corrupt, Unavailable
+from core.outside import OutsideClient
 
 if TYPE_CHECKING:
     import jwt  # imported when somebody comes with a token of a provider: most clouds have none
@@ -61,12 +60,6 @@ class _Known(NamedTuple):
     asked_us: int
 
 
-class _NoRedirect(urllib.request.HTTPRedirectHandler):
-    def redirect_request(self, *_: Any) -> None:
-        """Provider addresses are exact."""
-        return
-
-
 class OpenIdConnect:
     """The providers of an installation."""
 
@@ -74,7 +67,7 @@ class OpenIdConnect:
         self._env = env
         self._path = path
         self._known: dict[str, _Known] = {}
-        self._opener = urllib.request.build_opener(_NoRedirect)
+        self._client = OutsideClient(by_proxy=True)
 
     def provider(self, idp_id: str) -> Provider:
         """The settings of an identity provider. Raises Fault 401 when it has none, Corrupt when the file is bad."""
@@ -188,17 +181,23 @@ class OpenIdConnect:
         parts = urlsplit(url)
         if parts.scheme != "https" and not (parts.scheme == "http" and parts.hostname in LOOPBACK):
             raise Fault(503, "Identity providers are asked over TLS only.")
-        request = urllib.request.Request(url, body, {**headers, "Accept": "application/json"})  # noqa: S310 - checked above
-
-        def work() -> bytes:
-            with self._opener.open(request, timeout=FETCH_TIMEOUT_S) as answer:
-                found: bytes = answer.read(ANSWER_BYTES_MAX + 1)
-                return found
-
+        headers = {**headers, "Accept": "application/json"}
+        if body is not None:
+            headers["Content-Type"] = "application/x-www-form-urlencoded"
         try:
-            found = msgspec.json.decode(await self._env.offload(work))
-        except (OSError, urllib.error.URLError, ValueError, msgspec.MsgspecError):
+            reply = await self._client.call(
+                "GET" if body is None else "POST",
+                url,
+                body,
+                headers=headers,
+                timeout_s=FETCH_TIMEOUT_S,
+                size_max=ANSWER_BYTES_MAX,
+            )
+        except (Unavailable, ValueError):  # the latter of a token that is no header's value
             raise Fault(503, "The identity provider does not answer.") from None
+        if reply.status != 200:
+            raise Fault(503, f"The identity provider answers {reply.status}.")
+        found = reply.json()
         if not isinstance(found, dict):
             raise Fault(503, "The identity provider's answer is not an object.")
         return found

@@ -6,9 +6,10 @@ from lxml import etree
 
 from blockd.settings import BackupTarget
 from blockd.swift_chunks import check
-from core.api.client import Client, Reply
+from core.api.client import Reply
 from core.env import Env
 from core.errors import Unavailable
+from core.outside import OutsideClient
 from core.s3_signature import Account, headers_for, path_of, query_of
 
 NAMES_MAX = 1000
@@ -20,7 +21,7 @@ class S3Chunks:
 
     def __init__(self, env: Env, target: BackupTarget) -> None:
         self._env = env
-        self._client = Client(target.endpoint.rstrip("/"))
+        self._client = OutsideClient(target.endpoint.rstrip("/"))
         self._host = target.endpoint.rstrip("/").partition("://")[2]
         self._bucket = target.bucket
         self._account = Account(target.access_key, target.secret_key, target.region)

@@ -1,4 +1,4 @@
-"""What the HTTP engine hands to a handler and takes back: requests with streaming bodies, responses.
+"""What an HTTP server hands to a handler and takes back: requests with streaming bodies, responses.
 
 A body has one reader, who pulls; the connection behind it is told when more may come. The end of a body
 is known only from its framing, so that a client which goes away never looks like one that is done.

@@ -1,67 +1,127 @@
-"""Connections to where users of the cloud say: to addresses that were checked, whatever name led there.
+"""Requests to servers that are not of this cloud, by aiohttp.
 
-The name is resolved once for each connection, every address is checked, and the connection goes to the checked address itself;
-TLS still verifies the name.
+Where users say (`Outside`), they go to addresses that were checked, whatever name led there: the name is resolved once for each
+request, every address is checked, and the connection goes to the checked address itself; TLS still verifies the name. Where the
+operator says (`OutsideClient`), they go unchecked. No redirect is followed, no cookie kept, no body decompressed.
 """
 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import ipaddress
-import ssl
-from collections.abc import Container, Iterable
-from typing import Any
-
-import httptools
+import socket
+from collections.abc import AsyncIterator, Container, Iterable, Iterator, Mapping
+from typing import TYPE_CHECKING, Any
+from urllib.parse import urlsplit
+from urllib.request import getproxies, proxy_bypass
 
 from core.addresses import Network, Place, check
+from core.api.client import BODY_BYTES_MAX, TIMEOUT_S, Reply
 from core.errors import Unavailable
+from core.trace import Asking
+
+if TYPE_CHECKING:
+    from aiohttp import ClientResponse  # 8 MB, which only a process that asks somebody shall pay
 
 CONNECT_TIMEOUT_S = 10.0
 IDLE_TIMEOUT_S = 30.0
 CHUNK_BYTES = 256 << 10
-HEADERS_BYTES_MAX = 64 << 10
+HEADER_BYTES_MAX = 16 << 10
+HEADERS = {"User-Agent": "ringstack", "Accept-Encoding": "identity"}
 
 
-class Answer:
-    """Parser callbacks of one response."""
+@contextlib.asynccontextmanager
+async def _asked(
+    method: str, url: str, headers: Mapping[str, str], body: bytes | None, **options: Any
+) -> AsyncIterator[ClientResponse]:
+    """The answer to one request, on a connection of its own; `url` is sent as it is. Raises Unavailable."""
+    import aiohttp
+    import yarl
 
-    def __init__(self) -> None:
-        self.parser: Any = httptools.HttpResponseParser(self)
-        self.headers: dict[str, str] = {}
-        self.parts: list[bytes] = []
-        self.headed = self.complete = False
+    session = aiohttp.ClientSession(
+        headers=HEADERS,
+        skip_auto_headers=["Content-Type"],
+        cookie_jar=aiohttp.DummyCookieJar(),
+        timeout=aiohttp.ClientTimeout(connect=CONNECT_TIMEOUT_S, sock_read=IDLE_TIMEOUT_S),
+        auto_decompress=False,
+        read_bufsize=CHUNK_BYTES,
+        max_field_size=HEADER_BYTES_MAX,
+    )
+    target = yarl.URL(url, encoded=True)
+    async with session:
+        with _as_unavailable():
+            answer = await session.request(
+                method, target, headers=headers, data=body, allow_redirects=False, **options
+            )
+        async with answer:
+            yield answer
 
-    def on_header(self, name: bytes, value: bytes) -> None:
-        """One header line."""
-        self.headers[name.decode("latin-1").lower()] = value.decode("latin-1")
 
-    def on_headers_complete(self) -> None:
-        """All header lines. Before an answer there may be others that only inform (RFC 9110, section 15.2)."""
-        self.headed = self.parser.get_status_code() >= 200
-        if not self.headed:
-            self.headers.clear()
+async def chunks_of(answer: ClientResponse) -> AsyncIterator[bytes]:
+    """The body of an answer. Raises Unavailable, also when it ends early."""
+    with _as_unavailable():
+        async for chunk in answer.content.iter_any():
+            yield chunk
 
-    def on_body(self, body: bytes) -> None:
-        """A piece of the body."""
-        self.parts.append(body)
 
-    def on_message_complete(self) -> None:
-        """The end, where the framing tells it."""
-        self.complete = self.headed
+@contextlib.contextmanager
+def _as_unavailable() -> Iterator[None]:
+    """Not in aiohttp's words: they repeat the URL, which may hold a secret."""
+    import aiohttp
 
-    def feed(self, data: bytes) -> None:
-        """Take bytes. Raises Unavailable on what is not HTTP."""
+    try:
+        yield
+    except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
+        reason = getattr(error, "os_error", "no answer in time")
+        raise Unavailable("NoConnection", f"the server cannot be reached: {reason}") from None
+    except aiohttp.ClientPayloadError:
+        raise Unavailable("Truncated", "the server ended the connection too early") from None
+    except aiohttp.ClientConnectionError:
+        raise Unavailable("BadAnswer", "the server fell silent, or ended the connection") from None
+    except (aiohttp.ClientError, aiohttp.http.HttpProcessingError):
+        raise Unavailable("BadAnswer", "the server speaks no HTTP") from None
+
+
+def _proxy_for(url: str) -> str | None:
+    """By `https_proxy` and its kin. aiohttp would look there too, but then also in `.netrc`."""
+    parts = urlsplit(url)
+    return None if proxy_bypass(parts.netloc) else getproxies().get(parts.scheme)
+
+
+class OutsideClient:
+    """Calls below a base address that the operator chose; `by_proxy`: through the proxy that the environment names."""
+
+    def __init__(self, base: str = "", *, by_proxy: bool = False) -> None:
+        self._base, self._by_proxy = base, by_proxy
+
+    async def call(
+        self,
+        method: str,
+        path: str,
+        body: bytes | None = None,
+        *,
+        headers: Mapping[str, str],
+        timeout_s: float = TIMEOUT_S,
+        size_max: int = BODY_BYTES_MAX,
+    ) -> Reply:
+        """One request, whose answer has at most `size_max` bytes. Raises Unavailable."""
+        url, found = self._base + path, bytearray()
+        proxy = _proxy_for(url) if self._by_proxy else None
         try:
-            self.parser.feed_data(data)
-        except httptools.HttpParserError as error:
-            if not self.complete:
-                raise Unavailable("BadAnswer", f"the server speaks no HTTP: {error}") from None
-
-    @property
-    def framed(self) -> bool:
-        """Whether the end of the body is known other than by the end of the connection."""
-        return "content-length" in self.headers or "transfer-encoding" in self.headers
+            async with (
+                Asking(f"{method} {path.partition('?')[0]}", self._base or "outside"),
+                asyncio.timeout(timeout_s),
+                _asked(method, url, headers, body, proxy=proxy) as answer,
+            ):
+                async for piece in chunks_of(answer):
+                    found += piece
+                    if len(found) > size_max:
+                        raise Unavailable("LongAnswer", "the answer is longer than it may be")
+        except TimeoutError:
+            raise Unavailable("NoAnswer", "the server does not answer in time") from None
+        told = {name.lower(): value for name, value in answer.headers.items()}
+        return Reply(answer.status, told, bytes(found))
 
 
 class Outside:
@@ -70,56 +130,36 @@ class Outside:
     def __init__(self, allow: Iterable[Network], ports: Container[int]) -> None:
         self._allow = tuple(allow)
         self._ports = ports
-        self._tls = ssl.create_default_context()
 
-    async def connect(self, where: Place) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
-        """A connection. Raises Refused("BadUrl") and Unavailable."""
-        addresses = await self.resolve(where)
-        failure: Exception | None = None
-        for address in addresses:
-            try:
-                async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                    return await asyncio.open_connection(
-                        address,
-                        where.port,
-                        limit=CHUNK_BYTES,
-                        ssl=self._tls if where.tls else None,
-                        server_hostname=where.host if where.tls else None,
-                    )
-            except (OSError, TimeoutError) as error:
-                failure = error
-        raise Unavailable("NoConnection", f"{where.authority} cannot be reached: {failure}")
+    @contextlib.asynccontextmanager
+    async def ask(
+        self, method: str, where: Place, headers: Mapping[str, str], body: bytes | None = None
+    ) -> AsyncIterator[ClientResponse]:
+        """An answer whose body is still to come. Raises Refused("BadUrl") and Unavailable."""
+        *others, last = await self.resolve(where)
+        headers = {"Host": where.authority, **headers}
+        name = where.host if where.tls else None
+        async with contextlib.AsyncExitStack() as stack:
+            for address in (*others, last):
+                url = f"{where.scheme}://{where._replace(host=address).authority}{where.target}"
+                try:
+                    asked = _asked(method, url, headers, body, server_hostname=name)
+                    answer = await stack.enter_async_context(asked)
+                    break
+                except Unavailable as error:
+                    if address == last or error.code != "NoConnection":
+                        raise
+            yield answer
 
     async def resolve(self, where: Place) -> list[str]:
         """Addresses that may be connected to. Raises Refused("BadUrl") and Unavailable."""
         loop = asyncio.get_running_loop()
         try:
             async with asyncio.timeout(CONNECT_TIMEOUT_S):
-                found = await loop.getaddrinfo(where.host, where.port, type=1)  # SOCK_STREAM
+                found = await loop.getaddrinfo(where.host, where.port, type=socket.SOCK_STREAM)
         except (OSError, UnicodeError, TimeoutError):
             raise Unavailable("NoHost", f"the host {where.host} cannot be found") from None
         addresses = list(dict.fromkeys(str(entry[4][0]) for entry in found))
         for address in addresses:
             check(ipaddress.ip_address(address), where.port, self._allow, self._ports)
         return addresses
-
-
-async def head(reader: asyncio.StreamReader) -> Answer:
-    """The status and the headers of an answer. Raises Unavailable."""
-    answer, taken = Answer(), 0
-    while not answer.headed:
-        data = await read(reader)
-        taken += len(data)
-        if not data or (taken > HEADERS_BYTES_MAX + CHUNK_BYTES):
-            raise Unavailable("BadAnswer", "the server ended the connection without an answer")
-        answer.feed(data)
-    return answer
-
-
-async def read(reader: asyncio.StreamReader) -> bytes:
-    """The next bytes; none at the end. Raises Unavailable."""
-    try:
-        async with asyncio.timeout(IDLE_TIMEOUT_S):
-            return await reader.read(CHUNK_BYTES)
-    except (OSError, TimeoutError) as error:
-        raise Unavailable("NoConnection", f"the connection was lost: {error}") from None

@@ -12,7 +12,8 @@ from typing import Any
 
 from core.api.fault import unauthorized
 from core.api.local import LocalApps
-from core.http import HttpServer, Request
+from core.api.server import ApiServer
+from core.http import Request
 from core.identity import Identity
 from core.policy import Policy
 from meterd.local_measures import LocalMeasures
@@ -100,7 +101,7 @@ class GnocchiSite:
         return reply_of(self.run(self.app.handle(request)))
 
 
-async def gabbi(server: HttpServer, python: Path, directory: str | Path, **told: str) -> str:
+async def gabbi(server: ApiServer, python: Path, directory: str | Path, **told: str) -> str:
     """What the gabbi tests of a directory say of a server; `{url}` in what they are told is where it is."""
     port = await server.listen("127.0.0.1", 0)
     url = f"http://127.0.0.1:{port}/metric"

@@ -10,7 +10,8 @@ from authd.app import make_app, open_authority
 from authd.bootstrap import Plan, bootstrap
 from core.api.app import refusal
 from core.api.fault import Fault
-from core.http import HttpServer, Request, Response
+from core.api.server import ApiServer
+from core.http import Request, Response
 from tests.compute_site import ComputeSite
 
 T = TypeVar("T")
@@ -22,7 +23,7 @@ class ServedSite:
 
     def __init__(self, site: ComputeSite, **services: str) -> None:
         self.site = site
-        self._server = HttpServer(self._handle)
+        self._server = ApiServer(self._handle)
         port = site.run(self._server.listen("127.0.0.1"))
         self.url = f"http://127.0.0.1:{port}"
         password = secrets.token_hex(16)

@@ -1,4 +1,4 @@
-"""A small HTTP client for calls from one service to another: JSON and byte strings, one connection a call.
+"""A small HTTP client for calls within this cloud: JSON and byte strings, one connection a call. Others are asked by `core.outside`.
 
 It goes only where its maker says (a base address that an operator chose), follows no redirect, and bounds time and
 size. With `https` the certificate must be one that the system trusts, for that name.

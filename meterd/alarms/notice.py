@@ -12,7 +12,7 @@ from typing import Any
 
 import msgspec
 
-from core import outside, rows
+from core import rows
 from core.addresses import place
 from core.database import Connection, after_commit
 from core.errors import Refused, RingstackError, Unavailable
@@ -165,23 +165,10 @@ def _judge(status: int) -> None:
 async def post(service: Service, url: str, told: Any, request_id: str) -> int:
     """Tell an address outside; its status. A redirect is not followed. Raises Refused, Unavailable."""
     where, body = place(url), msgspec.json.encode(told)
-    lines = [
-        f"POST {where.target} HTTP/1.1",
-        f"Host: {where.authority}",
-        "User-Agent: ringstack",
-        "Content-Type: application/json",
-        f"Content-Length: {len(body)}",
-        f"x-openstack-request-id: {request_id}",
-        "Connection: close",
-    ]
+    headers = {"Content-Type": "application/json", "x-openstack-request-id": request_id}
     webhooks = file_in(service.choices).now().webhooks
-    reader, writer = await Outside(webhooks.allow, webhooks.ports).connect(where)
-    try:
-        writer.write(("\r\n".join(lines) + "\r\n\r\n").encode("ascii") + body)
-        answer = await outside.head(reader)
-        return int(answer.parser.get_status_code())
-    finally:
-        writer.close()
+    async with Outside(webhooks.allow, webhooks.ports).ask("POST", where, headers, body) as answer:
+        return answer.status
 
 
 HANDLER: JobHandler[Service] = JobHandler(notify, _given_up)

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from core import rows
-from core.http import HttpServer
+from core.api.server import ApiServer
 from meterd import tables
 from tests import installing
 from tests.gnocchi_site import GnocchiSite, gabbi
@@ -81,7 +81,7 @@ def test_openstacks_live_tests(tools: Path, tmp_path: Path) -> None:
         "GNOCCHI_AUTHORIZATION": "not used",
     }
     tests = "telemetry_tempest_plugin/scenario/gnocchi_gabbits"
-    server = HttpServer(site.apps["/metric"].handle)
+    server = ApiServer(site.apps["/metric"].handle)
     output = site.run(gabbi(server, tools / "python", tests, **told))
     site.close()
     assert FAILED.findall(output) == []
@@ -96,7 +96,7 @@ def of_file(python: Path, file: Path, directory: Path) -> str:
     (directory / "metric.yaml").write_text('"create resource": ""')  # as in Gnocchi
     site = GnocchiSite(directory)
     site.run(empty(site))
-    output: str = site.run(gabbi(HttpServer(site.app.handle), python, tests))
+    output: str = site.run(gabbi(ApiServer(site.app.handle), python, tests))
     site.close()
     return output
 

@@ -17,10 +17,12 @@ import uvloop
 from blockd.nbd.server import WAITING_MAX, NbdServer, tls_of
 from core import limits
 from core.admission import PAUSE_S, Admission, origin_of
-from core.http import BodyTruncated, Handler, HttpServer, Request, Response
+from core.http import BodyTruncated, Handler, Request, Response
+from core.http_listener import Listener
+from tests.http_servers import each_server, new_server  # noqa: F401 - a fixture
 
 VISIT = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
-TRICKLE = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 5000\r\n\r\n{"
+TRICKLE = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 500000\r\n\r\n{"
 MOST = 40
 
 
@@ -82,9 +84,9 @@ def test_one_connection_from_each_of_many_networks_closes_no_door() -> None:
 
 
 @contextlib.asynccontextmanager
-async def serving(handler: Handler) -> AsyncIterator[tuple[HttpServer, int]]:
+async def serving(handler: Handler) -> AsyncIterator[tuple[Listener, int]]:
     """A small server, and its port."""
-    server = HttpServer(handler, MOST)
+    server = new_server(handler, MOST)
     port = await server.listen("127.0.0.1", 0)
     try:
         yield server, port
@@ -182,10 +184,11 @@ def test_a_body_must_come_at_a_least_rate() -> None:
             began = loop.time()
             one.sweep(began + limits.BODY_GRACE_S - 1)
             assert one.due() < began + limits.BODY_GRACE_S + 1
-            one.on_body(b"x" * 100_000)  # as if it had come in the meantime, at 1 KB/s
+            writer.write(b"x" * 100_000)  # as if it had come in the meantime, at 1 KB/s
+            await until(lambda: began + 199 + limits.BODY_GRACE_S < one.due() < math.inf)
             one.sweep(began + 100 + limits.BODY_GRACE_S)
             assert seen == []
-            one.sweep(began + 201 + limits.BODY_GRACE_S)
+            one.sweep(began + 210 + limits.BODY_GRACE_S)
             assert await reader.read() == b""
             assert seen == ["the client sends the body too slowly"]
             writer.close()

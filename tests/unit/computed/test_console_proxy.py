@@ -16,8 +16,8 @@ from websockets.asyncio.client import connect
 
 from computed.console_proxy import JOINED_MAX, ConsoleProxy, file_of
 from computed.fake import GREETING, PROMPT
+from core.api.server import ApiServer
 from core.errors import NotFound
-from core.http import HttpServer
 from core.revocation import GRANT, Revocation, RevocationList
 from tests.compute_site import PROJECTS, ComputeSite
 
@@ -55,7 +55,7 @@ class Consoles:
 
     @contextlib.asynccontextmanager
     async def _listening(self) -> AsyncIterator[None]:
-        server = HttpServer(
+        server = ApiServer(
             ConsoleProxy(self.site.service, self.revoked.revoked, look_s=0.01).handle
         )
         self.at = f"127.0.0.1:{await server.listen('127.0.0.1', 0)}"

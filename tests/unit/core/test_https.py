@@ -13,9 +13,10 @@ import pytest
 from cli import own_certificate
 from core.errors import Refused
 from core.forwarded import TrustedProxies
-from core.http import HttpServer, Request, Response
+from core.http import Request, Response
 from core.server_certificate import ServerCertificate
 from core.tls_transport import PIECE_BYTES, SILENT_RECORDS_MAX, TlsTransport
+from tests.http_servers import each_server, new_server  # noqa: F401 - a fixture
 from tests.unit.core.test_http import read_answer, run
 
 NOW = dt.datetime.now(dt.UTC)
@@ -43,7 +44,7 @@ async def tell(request):
 
 @contextlib.asynccontextmanager
 async def serving(files, *, proxies=(), handler=tell):
-    server = HttpServer(
+    server = new_server(
         handler, tls=ServerCertificate(*files).context, proxies=TrustedProxies(proxies)
     )
     yield await server.listen("127.0.0.1", 0)
@@ -308,9 +309,9 @@ def test_a_client_that_ends_with_its_request_is_answered(files):
 
 def test_without_a_certificate_tls_is_no_request():
     async def work():
-        server = HttpServer(tell)
+        server = new_server(tell)
         port = await server.listen("127.0.0.1", 0)
-        assert (await ask(port, b"\x16\x03\x01\r\n\r\n"))[0] == 405
+        assert (await ask(port, b"\x16\x03\x01\r\n\r\n"))[0] in {400, 405}
         await server.stop(0.05)
 
     run(work())

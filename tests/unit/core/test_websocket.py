@@ -1,4 +1,4 @@
-"""WebSockets on the HTTP engine, with a client that others have written."""
+"""WebSockets of the control plane, with a client that others have written."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ import websockets
 from websockets.asyncio.client import connect
 
 from core import websocket
-from core.http import HttpServer, Request, Response
-from core.websocket import WebSocket, joined
-from tests.virtual import World, run
+from core.api.server import ApiServer
+from core.http import Request, Response
+from core.websocket import Joining, WebSocket
 
 
 def on_server(talk: Callable[[WebSocket], Awaitable[None]], work: Callable[[str], Awaitable[None]]):
@@ -22,10 +22,10 @@ def on_server(talk: Callable[[WebSocket], Awaitable[None]], work: Callable[[str]
     async def answer(request: Request) -> Response:
         if not websocket.is_offered(request):
             return Response(200, (), b"plain")
-        return joined(request, talk, "binary")
+        return Joining(talk, "binary")
 
     async def run() -> None:
-        server = HttpServer(answer)
+        server = ApiServer(answer)
         port = await server.listen("127.0.0.1", 0)
         async with asyncio.timeout(20):
             await work(f"127.0.0.1:{port}")
@@ -51,7 +51,9 @@ def test_both_ends_hear_each_other() -> None:
                 await client.send(message)
                 assert await client.recv() == message.upper()
             await client.send([b"one", b"two"])
-            assert [await client.recv(), await client.recv()][:2] == [b"ONE", b"TWO"]
+            assert await client.recv() == b"ONETWO"
+            await client.send("text")
+            assert await client.recv() == b"TEXT"
             await (await client.ping())
         assert client.close_code == 1000
 
@@ -108,38 +110,38 @@ def test_a_handshake_that_is_none_is_refused() -> None:
 
 def test_a_client_that_stops_reading_and_goes_leaves_nothing() -> None:
     """What still waited for it is given up with it."""
+    ended = asyncio.Event()
 
-    async def work(_: World) -> None:
-        async def talk(client: WebSocket) -> None:
+    async def talk(client: WebSocket) -> None:
+        try:
             while True:
-                await client.send(b"x")
+                await client.send(bytes(100_000))
+        finally:
+            ended.set()
 
-        pieces = WebSocket(Request("GET", "/", "", {})).run(talk)
-        await anext(pieces)
-        await asyncio.sleep(1)  # no room is left
-        async with asyncio.timeout(1):
-            await pieces.aclose()  # type: ignore[attr-defined]
+    async def work(at: str) -> None:
+        client = await connect(f"ws://{at}/")
+        await client.recv()
+        client.transport.abort()
+        await ended.wait()
 
-    run(work)
+    on_server(talk, work)
 
 
 def test_many_small_messages_leave_others_their_turn() -> None:
     """A quarter of a megabyte of empty ones held up all APIs for half a second."""
+    turns, heard = [0], list[int]()
 
-    async def work(_: World) -> None:
-        request, turns = Request("GET", "/", "", {}), 0
-        request.body.feed(b"\x82\x80\0\0\0\0" * 10_000)
-        request.body.finish()
+    async def listen(client: WebSocket) -> None:
+        async for _ in client:
+            heard.append(turns[0])
 
-        async def wait_for_turns() -> None:
-            nonlocal turns
-            while True:
+    async def work(at: str) -> None:
+        async with connect(f"ws://{at}/") as client:
+            client.transport.write(b"\x82\x80\0\0\0\0" * 10_000)
+            while len(heard) < 10_000:
                 await asyncio.sleep(0)
-                turns += 1
+                turns[0] += 1
 
-        other = asyncio.create_task(wait_for_turns())
-        assert len([data async for data in WebSocket(request)]) == 10_000
-        other.cancel()
-        assert turns >= 10
-
-    run(work)
+    on_server(listen, work)
+    assert len(set(heard)) > 1000
