@@ -1,22 +1,15 @@
 """Counters and histograms in memory, shown as Prometheus text when somebody asks.
 
-Counting is a dictionary addition, so that it costs the data path nothing; the exposition library is only
-at work during a scrape. Label values come from small fixed sets, never from names or users.
+Counting is a dictionary addition, so that it costs the data path nothing; text is only made during a scrape.
+Names and label values come from small fixed sets, never from users, so nothing needs escaping. Prometheus' own library would cost 3 MB
+in each of ten processes for writing these lines; it reads them, in the node daemon and in the tests.
 """
 
 from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Callable, Iterator
-from typing import Any
-
-from prometheus_client import CollectorRegistry, generate_latest
-from prometheus_client.core import (
-    CounterMetricFamily,
-    GaugeMetricFamily,
-    HistogramMetricFamily,
-    Metric,
-)
+from itertools import accumulate
 
 from core.http import Request, Response
 
@@ -33,8 +26,6 @@ class Metrics:
     def __init__(self, gauges: Gauges | None = None) -> None:
         self._gauges = gauges
         self._requests: dict[Labels, list[float]] = {}
-        self._registry = CollectorRegistry()
-        self._registry.register(self)
         self._counters: dict[str, int] = {}
 
     def count(self, name: str, amount: int = 1) -> None:
@@ -50,32 +41,32 @@ class Metrics:
         row[bisect_left(BUCKETS_S, seconds)] += 1
         row[-1] += seconds
 
-    def collect(self) -> Iterator[Metric]:
-        """Families for the exposition."""
-        histogram = HistogramMetricFamily(
-            "ringstack_request_seconds",
-            "Time until the answer's head was ready.",
-            labels=("api", "method", "status"),
-        )
-        for labels, row in sorted(self._requests.items()):
-            total = 0.0
-            buckets: list[Any] = []
-            for bound, value in zip((*BUCKETS_S, float("inf")), row[:-1], strict=True):
-                total += value
-                buckets.append(("+Inf" if bound == float("inf") else repr(bound), total))
-            histogram.add_metric(labels, buckets, row[-1])
-        yield histogram
-        for name, value in sorted(self._counters.items()):
-            yield CounterMetricFamily(f"ringstack_{name}", name.replace("_", " "), value=value)
-        for name, gauge in sorted((self._gauges() if self._gauges else {}).items()):
-            yield GaugeMetricFamily(f"ringstack_{name}", name.replace("_", " "), value=gauge)
-
-    def describe(self) -> list[Metric]:
-        """Nothing is registered ahead of time."""
-        return []
+    def _lines(self) -> Iterator[str]:
+        """In the text format 0.0.4."""
+        name = "ringstack_request_seconds"
+        yield from _head(name, "histogram", "Time until the answer's head was ready.")
+        for (api, method, status), row in sorted(self._requests.items()):
+            labels = f'api="{api}",method="{method}",status="{status}"'
+            for bound, total in zip((*BUCKETS_S, "+Inf"), accumulate(row[:-1]), strict=True):
+                yield f'{name}_bucket{{{labels},le="{bound}"}} {total}'
+            yield f"{name}_count{{{labels}}} {sum(row[:-1])}"
+            yield f"{name}_sum{{{labels}}} {row[-1]}"
+        for kind, end, values in (
+            ("counter", "_total", self._counters),
+            ("gauge", "", self._gauges() if self._gauges else {}),
+        ):
+            for short, value in sorted(values.items()):
+                name = f"ringstack_{short.removesuffix(end)}{end}"
+                yield from _head(name, kind, short.replace("_", " "))
+                yield f"{name} {float(value)}"
 
     async def handle(self, request: Request) -> Response:
         """`GET /metrics` on the loopback listener."""
         if request.path != "/metrics":
             return Response(404, [("Content-Type", "text/plain")], b"only /metrics is here\n")
-        return Response(200, [("Content-Type", CONTENT_TYPE)], generate_latest(self._registry))
+        text = "".join(f"{line}\n" for line in self._lines())
+        return Response(200, [("Content-Type", CONTENT_TYPE)], text.encode())
+
+
+def _head(name: str, kind: str, meaning: str) -> tuple[str, str]:
+    return f"# HELP {name} {meaning}", f"# TYPE {name} {kind}"

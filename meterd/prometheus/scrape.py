@@ -6,7 +6,6 @@ import math
 from collections.abc import Iterator, Mapping
 
 import msgspec
-from prometheus_client.parser import text_string_to_metric_families
 
 SERIES_MAX = 20_000  # of a node
 
@@ -27,6 +26,8 @@ class Scrape(msgspec.Struct, array_like=True, frozen=True):
 
 def measured(text: str, labels: Mapping[str, str]) -> Iterator[Measured]:
     """The samples of an exposition, with more labels. Raises ValueError for what is none."""
+    from prometheus_client.parser import text_string_to_metric_families  # only nodes need it
+
     for family in text_string_to_metric_families(text):
         for sample in family.samples:
             if math.isfinite(sample.value):
