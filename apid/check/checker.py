@@ -64,6 +64,9 @@ class Checker:
         gathered = await gather(block)
         found = await block.env.offload(lambda: compare(gathered.facts))
         looked = {kind: len(list(gathered.facts[table])) for kind, table in KINDS.items()}
+        looked["servers"] = sum(
+            not deleted_us for *_, deleted_us in gathered.facts[KINDS["servers"]]
+        )
         return Look(tuple(found), tuple(gathered.notes), looked)
 
     async def mend(self, wanted: Wanted) -> Mended:

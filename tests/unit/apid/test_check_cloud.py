@@ -72,6 +72,8 @@ def test_services_agree_and_what_was_put_apart_is_mended(site: ComputeSite) -> N
     name = furnished(site)
     assert codes(site) == []
     (gone,) = [row["id"] for row in site.volumes.rows(servers.TABLE) if row["deleted_us"]]
+    counted = site.run(checker_of(site).look()).looked["servers"]
+    assert counted == len(site.volumes.rows(servers.TABLE)) - 1
     volume, port = (
         site.volumes.add(),
         site.networks.add(device_id=gone, device_owner="compute:nova"),
