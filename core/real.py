@@ -699,7 +699,10 @@ def write_durably(path: Path, data: bytes, mode: int = 0o600) -> None:
     Threads may do so at the same time. Raises OSError; what was there before is then still there, and nothing else is left behind.
     """
     temporary = path.with_name(f".{path.name}.{os.getpid()}-{threading.get_native_id()}.tmp")
-    fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, mode)
+    temporary.unlink(
+        missing_ok=True
+    )  # of an earlier process, or a link that would lead root astray
+    fd = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, mode)
     try:
         try:
             if owner := _other_owner(path.parent):

@@ -9,6 +9,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -218,3 +219,16 @@ def test_a_tilde_is_the_callers_home_with_sudo_too(monkeypatch: pytest.MonkeyPat
     monkeypatch.setenv("SUDO_USER", "nobody")
     home = pwd.getpwnam("nobody").pw_dir
     assert CliRunner().invoke(where, ["--data=~/cloud"]).output == f"{home}/cloud\n"
+
+
+def test_root_follows_no_link_in_the_place_of_a_temporary_file(
+    installation: Installation, tmp_path: Path
+) -> None:
+    """Its name can be guessed, and what root writes in somebody's directory becomes his."""
+    precious = tmp_path / "shadow"
+    precious.write_text("root's")
+    guessed = f".config.json.{os.getpid()}-{threading.get_native_id()}.tmp"
+    (installation.data / guessed).symlink_to(precious)
+    write_durably(installation.data / "config.json", b"new")
+    assert (precious.read_text(), precious.stat().st_uid) == ("root's", 0)
+    assert (installation.data / "config.json").read_text() == "new"
