@@ -14,16 +14,25 @@ from core.http_message import Request, Response
 from dashboard.session import Session
 from dashboard.visit import PREFIX, Reply, Visit, checked, reason_of
 
-COOKIE = "ringstack-token"
 TOKENS = "/identity/v3/auth/tokens"
 RECEIPT = "openstack-auth-receipt"
 EXPIRED = re.compile(r"needs to be changed for user: (\w+)")  # as every client has to tell it
 FORM_BYTES_MAX = 32 * 1024  # of who is not known yet
 
 
+def cookie_at(site: str) -> str:
+    """The name of the cookie, which is each address's own. Pure.
+
+    Two clouds behind ports of one host would log each other out, and browsers let no page of HTTP replace a cookie that came by HTTPS.
+    """
+    port = site.rpartition(":")[2]
+    return f"ringstack-token-{site.partition(':')[0]}{port if port.isdecimal() else ''}"
+
+
 def _tokens_of(request: Request) -> list[str]:
     pairs = [part.strip().partition("=") for part in (request.header("cookie") or "").split(";")]
-    return [value for name, _, value in pairs if name == COOKIE]
+    own = cookie_at(request.site)
+    return [value for name, _, value in pairs if name == own]
 
 
 def token_of(request: Request) -> str:
@@ -34,7 +43,7 @@ def token_of(request: Request) -> str:
 
 def kept(request: Request, token: str) -> tuple[str, str]:
     """The header that has a browser keep a token, or forget it when it is ""."""
-    words = [f"{COOKIE}={token}", f"Path={PREFIX}", "HttpOnly", "SameSite=Lax"]
+    words = [f"{cookie_at(request.site)}={token}", f"Path={PREFIX}", "HttpOnly", "SameSite=Lax"]
     if request.scheme == "https":
         words.append("Secure")
     if not token:
@@ -53,7 +62,7 @@ def forgotten(request: Request) -> list[tuple[str, str]]:
     above = ["/".join(parts[:end]) for end in range(1, len(parts) + 1)]
     host = request.site.partition("://")[2].partition(":")[0]
     return [
-        ("Set-Cookie", f"{COOKIE}=; Path={path}; Max-Age=0{domain}")
+        ("Set-Cookie", f"{cookie_at(request.site)}=; Path={path}; Max-Age=0{domain}")
         for path in (*above[1:], *(f"{path}/" for path in above))
         for domain in ("", f"; Domain={host}")
     ]
@@ -154,6 +163,19 @@ async def log_in_again(visit: Visit, session: Session, password: str) -> Session
 async def log_out(visit: Visit, session: Session) -> None:
     """End the token, for whoever may have it."""
     await visit.ask("DELETE", TOKENS, headers={"x-subject-token": session.token})
+
+
+def came_from(request: Request) -> str:
+    """The page of the console that a request names as its referrer, from its path on; "" when it names none."""
+    referrer = request.header("referer") or ""
+    is_own = referrer.startswith(f"{request.site}{PREFIX}/")
+    return referrer.removeprefix(request.site) if is_own else ""
+
+
+def is_from_own_page(request: Request) -> bool:
+    """Whether a page of the console has sent a change; text browsers tell no origin, only the page."""
+    origin = request.header("origin")
+    return bool(came_from(request)) if origin is None else origin == request.site
 
 
 def own_page(path: str) -> str:

@@ -8,6 +8,7 @@ nor do they keep a hold of a window that shows it.
 from __future__ import annotations
 
 import logging
+import re
 from collections.abc import Awaitable, Callable
 from urllib.parse import quote, unquote, urlencode
 
@@ -180,6 +181,8 @@ POLICY = (
     "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: {0}; connect-src 'self' {0}; "
     "form-action 'self' {0}; base-uri 'none'; frame-ancestors 'none'"
 )
+SITE = re.compile(r"(https?://)(.*?)(:\d+)?")
+NAMED = re.compile(r"[A-Za-z0-9.-]+")  # hosts, in the grammar of such a policy
 
 
 class Console:
@@ -202,7 +205,7 @@ class Console:
             text = b"The console failed at this page; its log says why.\n"
             response = Response(500, [("Content-Type", "text/plain")], text)
         response.headers += [
-            ("Content-Security-Policy", POLICY.format(visit.object_site)),
+            ("Content-Security-Policy", POLICY.format(source_of(visit.object_site))),
             ("X-Content-Type-Options", "nosniff"),
             ("Referrer-Policy", "same-origin"),
             ("Cross-Origin-Resource-Policy", "same-origin"),
@@ -225,7 +228,7 @@ class Console:
         method = "GET" if request.method == "HEAD" else request.method
         if path == "/ticket" and method == "POST":
             return await self._ticket(visit)
-        if method != "GET" and request.header("origin") != request.site:
+        if method != "GET" and not access.is_from_own_page(request):
             told = f"This was not sent by a page of the console at {request.site}{PREFIX}."
             raise Refused("OtherOrigin", told)
         if path == "/login":
@@ -294,8 +297,11 @@ class Console:
         """What went wrong, in the words of who knows; whoever is not logged in is led there."""
         request = visit.request
         if error.code == "LogIn":
+            if request.path == f"{PREFIX}/logout":
+                return access.led(f"{PREFIX}/login", *access.forgotten(request))
             if request.method != "GET":
-                return _log_in_page(visit, 401, message=error.message)
+                visit.form = {"next": [_page_before(request)]}
+                return _log_in_page(visit, 401, message=error.message, unsent="yes")
             target = f"{request.path}?{request.query}" if request.query else request.path
             where = "" if request.path == PREFIX else f"?next={quote(target, safe='')}"
             return access.led(f"{PREFIX}/login{where}", *access.forgotten(request))
@@ -314,8 +320,26 @@ def _log_in_page(visit: Visit, status: int = 200, **shown: str) -> Response:
     """The form, with what was already filled in; never the password."""
     known = {name: visit.field(name) for name in ("name", "domain")}
     following = access.own_page(visit.field("next") or visit.query.get("next", ""))
-    fixed = {"message": "", "receipt": "", "expired": "", **shown}
+    fixed = {"message": "", "receipt": "", "expired": "", "unsent": "", **shown}
     return bare(visit, "login.html", status, **known, **fixed, next=following)
+
+
+def source_of(site: str) -> str:
+    """A site as a policy names it. That has no way to write an address of IPv6 or a name with "_": then any host, at its port. Pure."""
+    found = SITE.fullmatch(site)
+    if found is None or NAMED.fullmatch(found[2]):
+        return site
+    return f"{found[1]}*{found[3] or ''}"
+
+
+def _page_before(request: Request) -> str:
+    """The page whose form a request brings; "" when that is not known, or was itself the answer to a form."""
+    before = access.came_from(request)
+    try:
+        page_of("GET", before.partition("?")[0].removeprefix(PREFIX))
+    except NotFound:
+        return ""
+    return before
 
 
 def page_of(method: str, path: str) -> tuple[Page, dict[str, str]]:

@@ -26,7 +26,7 @@ from authd.doors import door
 from core.http import Request, Response
 from core.installation import Config, Installation, Secrets
 from core.metrics import Metrics
-from dashboard.access import COOKIE
+from dashboard.access import cookie_at
 from dashboard.console import Console
 from dashboard.tickets import Tickets
 from dashboard.visit import Reply as ApiReply
@@ -182,7 +182,7 @@ class Person:
             headers = {b"host": b"cloud.test:5000", b"origin": ADDRESS.encode()}
             headers[b"accept-encoding"] = b"gzip"
             if self.token:
-                headers[b"cookie"] = f"{COOKIE}={self.token}".encode()
+                headers[b"cookie"] = f"{cookie_at(ADDRESS)}={self.token}".encode()
             request = Request(method, parts.path, parts.query, headers)
             request.body.length = len(data)
             if data:

@@ -4,7 +4,12 @@ const paint = (theme) => {
   if (theme === "auto") delete root.dataset.theme; else root.dataset.theme = theme;
   for (const one of document.querySelectorAll("[data-theme-switch]")) one.textContent = "Theme: " + theme;
 };
-let theme = localStorage.getItem("theme") ?? "auto";
+const storage = (kind) => { // a browser that may keep nothing has none, or refuses it
+  const nothing = { getItem: () => null, setItem() {}, removeItem() {} };
+  try { return window[kind] ?? nothing; } catch (error) { if (error.name === "SecurityError") return nothing; throw error; }
+};
+const kept = storage("localStorage");
+let theme = kept.getItem("theme") ?? "auto";
 paint(theme);
 
 const size = (count) => {
@@ -42,7 +47,7 @@ addEventListener("pageshow", () => lists().forEach(count)); // a browser that go
 addEventListener("click", (event) => {
   if (event.target.closest("[data-theme-switch]")) {
     theme = themes[(themes.indexOf(theme) + 1) % 3];
-    localStorage.setItem("theme", theme);
+    kept.setItem("theme", theme);
     paint(theme);
   }
   const copy = event.target.closest("[data-copy]");
@@ -58,14 +63,29 @@ addEventListener("click", (event) => {
     count(list);
   }
 });
+// Keys change a closed list at each step: it is followed at Enter, and is as it was when it is left.
+let stepping = false;
+addEventListener("keydown", (event) => {
+  stepping = !event.altKey && !["Enter", " "].includes(event.key);
+  if (event.key === "Enter" && event.target.matches("[data-go]") && !event.target.selectedOptions[0].defaultSelected) event.target.form.requestSubmit();
+});
+for (const kind of ["keyup", "pointerdown"]) addEventListener(kind, () => { stepping = false; });
+addEventListener("focusout", (event) => { if (event.target.matches?.("[data-go]")) event.target.form.reset(); });
 addEventListener("change", (event) => {
-  if (event.target.matches("[data-go]")) event.target.form.requestSubmit();
+  if (event.target.matches("[data-go]") && !stepping) event.target.form.requestSubmit();
   const list = event.target.closest(".list");
   if (!list || event.target.type !== "checkbox") return;
   if (event.target.closest("thead")) for (const one of list.querySelectorAll("tbody [type=checkbox]")) one.checked = event.target.checked;
   count(list);
 });
 const shownIn = () => document.body.dataset.mark; // what scripts send says for whom the page was made, as its forms do
+// WebKit keeps pages for the way back although it is told not to: they are seen again by the same log-in alone.
+addEventListener("pagehide", (event) => { if (event.persisted && shownIn()) document.body.hidden = true; });
+addEventListener("pageshow", async (event) => {
+  if (!event.persisted || !shownIn()) return;
+  const answer = await fetch(`${document.querySelector(".who").href}?shown_in=${shownIn()}`, { redirect: "manual" }).catch(() => null);
+  if (answer?.ok) document.body.hidden = false; else location.replace(document.querySelector(".brand").href);
+});
 let went = -9999;
 addEventListener("keydown", (event) => {
   if (event.target.matches("input, textarea, select") || event.ctrlKey || event.metaKey || event.altKey) return;
@@ -86,7 +106,22 @@ const follow = async () => {
   if (!shown || document.hidden || shown.contains(document.activeElement)) return;
   const answer = await fetch(location.href).catch(() => null);
   if (!answer?.ok) return;
+  if (answer.redirected) { location.reload(); return; } // the log-in has ended
   const found = new DOMParser().parseFromString(await answer.text(), "text/html").getElementById("live");
   if (found && !shown.contains(document.activeElement)) shown.replaceWith(found);
 };
 addEventListener("DOMContentLoaded", () => setInterval(follow, 2000));
+// A page on which something is under way comes anew, but not over what somebody fills in or marks, nor while he leaves it.
+const changed = (one) => (one.options ? one.selectedIndex !== Math.max(0, [...one.options].findIndex((option) => option.defaultSelected))
+  : one.type === "checkbox" ? one.checked !== one.defaultChecked : one.value !== one.defaultValue);
+const touched = new Set();
+addEventListener("input", (event) => touched.add(event.target));
+addEventListener("DOMContentLoaded", () => {
+  const seconds = document.querySelector("meta[name=again]")?.content;
+  if (!seconds) return;
+  const timer = setInterval(() => {
+    const writes = document.activeElement.matches("input:not([type=checkbox], [type=radio]), textarea, select");
+    if (!writes && ![...touched].some(changed) && getSelection().isCollapsed) location.reload();
+  }, 1000 * seconds);
+  addEventListener("beforeunload", () => clearInterval(timer));
+});

@@ -128,14 +128,14 @@ def test_keys(admin: Visitor) -> None:
 
 def test_projects_are_changed_at_the_foot(admin: Visitor, cloud: RunningCloud) -> None:
     """And what is seen is the other project's; the token for the former one has ended."""
-    former = admin.cookie("ringstack-token")
+    former = admin.cookie()
     admin.post("/console/buckets", name="of-admin")
     chosen = admin.get("/console/buckets").values("//option[text()='demo']/@value")
     assert "of-admin" not in admin.post("/console/project", project=chosen[0]).main
     assert admin.post("/console/project", project="nonsense").status == 200
     stranger = Visitor(cloud)
-    for token, path in ((former, "login"), (admin.cookie("ringstack-token"), "keys")):
-        found = stranger.get("/console/keys", Cookie=f"ringstack-token={token}")
+    for token, path in ((former, "login"), (admin.cookie(), "keys")):
+        found = stranger.get("/console/keys", Cookie=f"{admin.cookie_name}={token}")
         assert found.path == f"/console/{path}"
 
 
@@ -176,10 +176,10 @@ def test_pages_of_others_change_nothing(admin: Visitor, cloud: RunningCloud) -> 
     ) as answer:  # as a script or a picture, or in a window of theirs
         assert answer.headers["Cross-Origin-Resource-Policy"] == "same-origin"
         assert answer.headers["Cross-Origin-Opener-Policy"] == "same-origin"
-    token = "ringstack-token=a; ringstack-token=b"
+    token = f"{admin.cookie_name}=a; {admin.cookie_name}=b"
     assert Visitor(cloud).get("/console/keys", Cookie=token).path == "/console/login"
     page = "/console/bucket/pictures"
-    admin.plant("ringstack-token", "a", "/console/bucket")
+    admin.plant(admin.cookie_name, "a", "/console/bucket")
     assert admin.get(page).path == "/console/login"
     admin.log_in("admin", cloud.env["OS_PASSWORD"])
     assert admin.get(page).path == page

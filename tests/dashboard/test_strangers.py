@@ -29,7 +29,7 @@ def ask(visitor: Visitor, method: str, path: str, body: Any = b"", **more: str) 
     kind = "application/octet-stream" if isinstance(body, bytes) else "application/json"
     data = body if isinstance(body, bytes) else json.dumps(body).encode()
     headers = {
-        "X-Auth-Token": visitor.cookie("ringstack-token") or "",
+        "X-Auth-Token": visitor.cookie() or "",
         "Content-Type": kind,
         **more,
     }
@@ -68,7 +68,7 @@ def test_an_administrator_is_offered_nothing_of_strangers(
 @pytest.mark.slow
 def test_a_service_that_refuses_breaks_no_page(admin: Visitor, cloud: RunningCloud) -> None:
     """Whatever form its refusal has: Glance sends a page to who does not ask for JSON. What a narrow log-in may not see wants another."""
-    token = admin.cookie("ringstack-token") or ""
+    token = admin.cookie() or ""
     user = ask(admin, "GET", "/identity/v3/auth/tokens", **{"X-Subject-Token": token})["token"][
         "user"
     ]["id"]
@@ -84,8 +84,8 @@ def test_a_service_that_refuses_breaks_no_page(admin: Visitor, cloud: RunningClo
     with urlopen(Asked(f"{admin.site}/identity/v3/auth/tokens", data, headers)) as answer:
         narrow = answer.headers["X-Subject-Token"]
     visitor = Visitor(cloud)
-    assert visitor.get("/console/servers", Cookie=f"ringstack-token={narrow}").status == 200
-    refused = visitor.get("/console/servers/new", Cookie=f"ringstack-token={narrow}")
+    assert visitor.get("/console/servers", Cookie=f"{visitor.cookie_name}={narrow}").status == 200
+    refused = visitor.get("/console/servers/new", Cookie=f"{visitor.cookie_name}={narrow}")
     assert (refused.status, refused.path) == (200, "/console/login")
 
 

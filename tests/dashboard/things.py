@@ -55,7 +55,7 @@ class Things:
     def __init__(self, cloud: RunningCloud) -> None:
         self.visitor, env = Visitor(cloud), cloud.env
         self.visitor.log_in("admin", env["OS_PASSWORD"])
-        subject = {"X-Subject-Token": self.visitor.cookie("ringstack-token") or ""}
+        subject = {"X-Subject-Token": self.visitor.cookie() or ""}
         token = ask(self.visitor, "GET", "/identity/v3/auth/tokens", **subject)["token"]
         self.own, self.me = token["project"]["id"], token["user"]["id"]
         self.s3: Any = boto3.client(

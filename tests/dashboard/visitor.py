@@ -11,6 +11,7 @@ from urllib.request import HTTPCookieProcessor, Request, build_opener
 
 from lxml import html
 
+from dashboard.access import cookie_at
 from tests.running_cloud import RunningCloud
 
 
@@ -42,12 +43,13 @@ class Visitor:
 
     def __init__(self, cloud: RunningCloud) -> None:
         self.site = cloud.env["OS_AUTH_URL"].removesuffix("/identity/v3")
+        self.cookie_name = cookie_at(self.site)
         self._cookies = CookieJar()
         self._opener = build_opener(HTTPCookieProcessor(self._cookies))
 
-    def cookie(self, name: str) -> str | None:
+    def cookie(self) -> str | None:
         """What the console keeps here."""
-        return next(one.value for one in self._cookies if one.name == name)
+        return next(one.value for one in self._cookies if one.name == self.cookie_name)
 
     def plant(self, name: str, value: str, path: str) -> None:
         """A page on another port of the host sets a cookie."""
@@ -63,7 +65,10 @@ class Visitor:
     def post(self, path: str, origin: str = "", **fields: str | list[str]) -> Seen:
         """Send a form."""
         data = urlencode(fields, doseq=True).encode()
-        headers = {"Origin": origin or self.site}
+        return self.send(path, data, {"Origin": origin or self.site})
+
+    def send(self, path: str, data: bytes, headers: dict[str, str]) -> Seen:
+        """The same, with these headers alone."""
         return self._send(Request(self.site + path, data, headers))
 
     def sign(self, bucket: str, *wanted: dict[str, Any]) -> Seen:
