@@ -1,7 +1,7 @@
 // Uploads from the page of a bucket: dropped or chosen, several at once, large files in parts.
 // A file that was cut off goes on where it was when the same one is chosen again. The object store gets the bytes directly.
 const drop = document.getElementById("drop"), tray = document.getElementById("tray"), work = document.getElementById("work");
-const waiting = tray.querySelector("[role=alert]");
+const waiting = tray.querySelector("[role=alert]"), unreached = document.getElementById("unreached"), ofTab = storage("sessionStorage");
 const { place } = drop.dataset, prefix = decodeURIComponent(drop.dataset.prefix);
 const AT_ONCE = 4, TRIES = 6, ROWS = 100, PART = 16 * 2 ** 20, PARTS = 1000;
 const SVG = "http://www.w3.org/2000/svg";
@@ -9,6 +9,7 @@ const files = [], going = new Set();
 let workers = 0, stopped = false, done = 0, failed = 0, known = 0, sent = 0, wanted = 0, told = 0;
 
 const pause = (seconds) => new Promise((resolve) => { setTimeout(resolve, seconds * 1000); });
+const start = (file, count) => file.slice(0, count).arrayBuffer().catch(() => { throw new Error("the file has changed or cannot be read"); });
 
 // -- requests: signed just before they are made, so that none is too old
 
@@ -35,6 +36,7 @@ const flush = async () => {
   } catch (error) { for (const one of batch) one.reject(error); }
 };
 const once = (url, method, body, type, moved) => new Promise((resolve, reject) => {
+  if (stopped && method !== "DELETE") throw new Error("cancelled"); // while it waited for its signature, or its next try
   const request = new XMLHttpRequest();
   going.add(request);
   request.open(method, url);
@@ -42,6 +44,7 @@ const once = (url, method, body, type, moved) => new Promise((resolve, reject) =
   if (moved) request.upload.onprogress = (event) => moved(event.loaded);
   request.onloadend = () => {
     going.delete(request);
+    if (request.status) unreached.hidden = true;
     if (request.status >= 200 && request.status < 300) resolve(request);
     else reject(Object.assign(new Error(request.responseXML?.querySelector("Message")?.textContent ?? "the object store cannot be reached"), { status: request.status }));
   };
@@ -51,6 +54,10 @@ const ask = async (method, name, query, { body = null, type = "", moved, url = "
   for (let tried = 1; ; tried += 1) {
     try { return await once((tried === 1 && url) || await sign(method, name, query), method, body, type, moved); } catch (error) {
       moved?.(0);
+      if (error.status === 0 && !stopped) { // browsers tell no reason
+        if (body instanceof Blob) await start(body, 1);
+        unreached.hidden = false;
+      }
       if (stopped || tried === TRIES || (error.status >= 400 && error.status < 500 && error.status !== 408)) throw error;
       await pause(Math.min(30, 2 ** tried));
     }
@@ -67,12 +74,18 @@ const ahead = async (one) => { // small files are signed with the hundred that f
   }
   return one.url;
 };
+const typeOf = async (file) => { // text that does not say that it is UTF-8 is shown as something else to who follows a link
+  if (!file.type.startsWith("text/")) return file.type || "application/octet-stream";
+  const text = new TextDecoder("utf-8").decode(await start(file, 65536), { stream: true });
+  return /[^\0-\x7f]/.test(text) && !text.includes("\ufffd") ? `${file.type}; charset=utf-8` : file.type;
+};
 const store = async (one, moved) => {
-  const { file, name } = one, type = file.type || "application/octet-stream";
+  if (one.error) throw new Error(`it cannot be read (${one.error.name})`);
+  const { file, name } = one, type = await typeOf(file);
   if (file.size <= PART) { await ask("PUT", name, {}, { body: file, type, moved, url: await ahead(one) }); return; }
   const step = Math.max(PART, Math.ceil(file.size / PARTS));
   const memory = `upload ${place} ${name} ${file.size} ${file.lastModified}`;
-  let id = localStorage.getItem(memory);
+  let id = kept.getItem(memory);
   const there = new Map();
   if (id) {
     try {
@@ -82,7 +95,7 @@ const store = async (one, moved) => {
   }
   if (!id) {
     id = (await ask("POST", name, { uploads: "" }, { type })).responseXML.querySelector("UploadId").textContent;
-    localStorage.setItem(memory, id);
+    kept.setItem(memory, id);
   }
   const numbers = Array.from({ length: Math.ceil(file.size / step) }, (_, index) => index + 1);
   const bytes = new Map(numbers.map((number) => [number, there.has(number) ? Math.min(step, file.size - (number - 1) * step) : 0]));
@@ -93,23 +106,25 @@ const store = async (one, moved) => {
     while (left.length && !stopped) {
       const number = left.shift();
       const body = file.slice((number - 1) * step, number * step);
-      const answer = await ask("PUT", name, { partNumber: String(number), uploadId: id }, { body, moved: (count) => { bytes.set(number, count); tell(); } });
+      const answer = await ask("PUT", name, { partNumber: String(number), uploadId: id }, { body, moved: (count) => { bytes.set(number, count); tell(); } })
+        .catch((error) => { left.length = 0; throw error; });
       there.set(number, answer.getResponseHeader("ETag"));
     }
   };
-  await Promise.all(Array.from({ length: AT_ONCE }, next));
-  if (stopped) { await once(await sign("DELETE", name, { uploadId: id }), "DELETE"); localStorage.removeItem(memory); throw new Error("cancelled"); }
+  const ends = await Promise.allSettled(Array.from({ length: AT_ONCE }, next));
+  if (stopped) { await once(await sign("DELETE", name, { uploadId: id }), "DELETE"); kept.removeItem(memory); throw new Error("cancelled"); }
+  for (const end of ends) if (end.status === "rejected") throw end.reason;
   const parts = numbers.map((number) => `<Part><PartNumber>${number}</PartNumber><ETag>${there.get(number)}</ETag></Part>`).join("");
   const answer = await ask("POST", name, { uploadId: id }, { body: `<CompleteMultipartUpload>${parts}</CompleteMultipartUpload>`, type: "application/xml" });
   if (!answer.responseXML?.querySelector("CompleteMultipartUploadResult")) throw new Error("the object store did not finish it");
-  localStorage.removeItem(memory);
+  kept.removeItem(memory);
 };
 
 // -- the tray: at most a hundred rows, sums for the rest
 
 const row = (name) => {
   const body = tray.querySelector("tbody");
-  while (body.rows.length >= ROWS) (body.querySelector("tr.over") ?? body.rows[0]).remove();
+  while (body.rows.length >= ROWS) (body.querySelector("tr.over:not(:has(.bad))") ?? body.querySelector("tr.over") ?? body.rows[0]).remove();
   const line = body.insertRow(), first = line.insertCell(), note = line.insertCell();
   const bar = document.createElementNS(SVG, "svg"), fill = document.createElementNS(SVG, "rect");
   bar.setAttribute("viewBox", "0 0 100 6"); bar.setAttribute("preserveAspectRatio", "none"); bar.classList.add("bar");
@@ -138,11 +153,11 @@ const run = async () => {
   workers -= 1;
   sum();
   if (workers || failed || stopped) return;
-  sessionStorage.setItem("uploaded", work.textContent); // for the page that shows them
+  ofTab.setItem("uploaded", work.textContent); // for the page that shows them
   location.reload();
 };
 const add = (chosen) => {
-  if (!chosen.length) return;
+  if (!chosen.length) { if (!workers) work.textContent = "There are no files in it."; return; }
   stopped = false;
   tray.hidden = false;
   for (const one of chosen) { files.push(one); wanted += one.file.size; } // more of them than a call takes arguments
@@ -153,14 +168,16 @@ const add = (chosen) => {
 
 // -- where files come from
 
-const below = async (entry, path) => {
-  if (entry.isFile) return [{ file: await new Promise((resolve, reject) => { entry.file(resolve, reject); }), name: path + entry.name }];
-  const reader = entry.createReader(), found = [];
-  for (;;) {
-    const some = await new Promise((resolve, reject) => { reader.readEntries(resolve, reject); });
-    if (!some.length) return found;
-    for (const one of some) for (const file of await below(one, `${path}${entry.name}/`)) found.push(file);
-  }
+const below = async (entry, path) => { // what cannot be read fails in its turn, and keeps nothing else back
+  const name = path + entry.name, found = [];
+  try {
+    if (entry.isFile) return [{ file: await new Promise((resolve, reject) => { entry.file(resolve, reject); }), name }];
+    for (const reader = entry.createReader(); ;) {
+      const some = await new Promise((resolve, reject) => { reader.readEntries(resolve, reject); });
+      if (!some.length) return found;
+      for (const one of some) for (const file of await below(one, `${name}/`)) found.push(file);
+    }
+  } catch (error) { return [...found, { file: new Blob(), name, error }]; }
 };
 drop.addEventListener("change", (event) => {
   add([...event.target.files].map((file) => ({ file, name: prefix + (file.webkitRelativePath || file.name) })));
@@ -177,7 +194,9 @@ addEventListener("drop", async (event) => {
   const entries = [...event.dataTransfer.items].map((one) => one.webkitGetAsEntry()).filter(Boolean);
   for (const entry of entries) add(await below(entry, prefix));
 });
-work.textContent = sessionStorage.getItem("uploaded") ?? "";
-sessionStorage.removeItem("uploaded");
+work.textContent = ofTab.getItem("uploaded") ?? "";
+ofTab.removeItem("uploaded");
 tray.querySelector("[data-stop]").addEventListener("click", () => { stopped = true; for (const one of files.splice(0)) { known -= 1; wanted -= one.file.size; } for (const one of going) one.abort(); sum(); });
+// To a browser a download begins as the way to another page, at which Firefox ends all requests of this one.
+addEventListener("click", (event) => { if (event.target.matches(".get a")) event.target.target = workers ? "_blank" : ""; });
 addEventListener("beforeunload", (event) => { if (workers) event.preventDefault(); });
