@@ -136,6 +136,7 @@ async def bucket(visit: Visit) -> Response:
         keeps=reply.headers.get("x-versions-enabled") == "True",
         prefix_in=prefix,
         begins=begins,
+        site=visit.object_site,
         rows=rows[:ROWS_MAX],
         more=rows[ROWS_MAX - 1].name if len(rows) > ROWS_MAX else "",
         path=path_to(name, prefix),

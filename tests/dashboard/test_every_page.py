@@ -85,6 +85,7 @@ def test_a_long_list_is_light() -> None:
         "keeps": False,
         "prefix_in": "holiday/2026/",
         "begins": "",
+        "site": "https://cloud.example.org",
         "more": "",
         "path": [("b", "")],
     }
