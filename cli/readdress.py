@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import socket
 
 import msgspec
 
+from cli.listener import listener_at
 from core.errors import Conflict, Unavailable
 from core.installation import Config, Installation
 from core.link import Link, split_host
@@ -70,7 +70,7 @@ def check_addresses(config: Config) -> None:
 
 def _is_here(host: str) -> bool:
     try:
-        socket.create_server((host, 0)).close()
+        listener_at(host, 0).close()
     except OSError as error:
         return error.errno != errno.EADDRNOTAVAIL
     return True

@@ -25,6 +25,7 @@ from typing import NamedTuple
 import msgspec
 
 from cli import guests, hang
+from cli.listener import listener_at
 from cli.ownership import hand_over
 from cli.restart import after_exit
 from core import log as logs
@@ -277,11 +278,7 @@ class Supervisor:
         for daemon in self.daemons:
             name = daemon.spec.listens
             if name and name not in listeners:
-                listeners[name] = socket.create_server(
-                    (config.listen, ports[name]),
-                    family=socket.AF_INET6 if ":" in config.listen else socket.AF_INET,
-                    backlog=BACKLOG,
-                )
+                listeners[name] = listener_at(config.listen, ports[name], BACKLOG)
             daemon.listener = listeners.get(name)
         return listeners
 

@@ -10,7 +10,6 @@ import select
 import shlex
 import shutil
 import signal
-import socket
 import subprocess
 import sys
 import time
@@ -23,6 +22,7 @@ import msgspec
 
 from cli import guests
 from cli.install import REGION, default_proxy_count, device_paths, install
+from cli.listener import listener_at
 from cli.options import data_option, without_option
 from cli.public_address import keep_own_certificate, public_options
 from cli.readdress import check_addresses, readdress
@@ -333,7 +333,7 @@ def free_port(listen: str) -> int:
     while True:
         port = PORTS_MIN + int.from_bytes(RealEnv().random_bytes(4), "big") % count
         try:
-            socket.create_server((listen, port)).close()
+            listener_at(listen, port).close()
         except OSError as error:
             if error.errno != errno.EADDRINUSE:
                 raise
@@ -381,7 +381,7 @@ def check_ports_free(listen: str, object_port: int, api_port: int) -> None:
     """Refuse ports that another program has, before anything is changed or started. Raises Conflict."""
     for option, port in (("--object-port", object_port), ("--api-port", api_port)):
         try:
-            socket.create_server((listen, port)).close()
+            listener_at(listen, port).close()
         except OSError as error:
             why = os.strerror(error.errno) if error.errno else str(error)
             raise Conflict(

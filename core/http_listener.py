@@ -70,8 +70,7 @@ class Connection(asyncio.Protocol, ABC):
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Register and start the idle clock."""
         self._transport = cast("asyncio.Transport", transport)  # uvloop's is not a subclass
-        peer = transport.get_extra_info("peername")
-        self._peer = str(peer[0]) if isinstance(peer, tuple) else "local"
+        self._peer = _address_of(transport.get_extra_info("peername"))
         self.origin = origin_of(self._peer)
         self._transport.set_write_buffer_limits(high=1 << 20)
         self._arm(limits.HEADER_TIMEOUT_S)
@@ -134,8 +133,7 @@ class Connection(asyncio.Protocol, ABC):
         """The server's, unless strangers on the way could read this connection, and need not."""
         if self._server.tls is None or self._tls is not None or self._transport is None:
             return self._server.handler
-        own = self._transport.get_extra_info("sockname")
-        is_near = not isinstance(own, tuple) or self._peer == own[0]
+        is_near = self._peer == _address_of(self._transport.get_extra_info("sockname"))
         may = is_near or self._server.proxies.trusts(self._peer)
         return self._server.handler if may else _lead_to_https
 
@@ -267,6 +265,13 @@ class Listener(ABC):
             await asyncio.sleep(0.02)
         for connection in list(self.connections):
             connection.close()
+
+
+def _address_of(end: object) -> str:
+    """An end of a socket as policies name it: one of IPv4 as such, also where a socket of IPv6 took it."""
+    if not isinstance(end, tuple):
+        return "local"
+    return str(end[0]).removeprefix("::ffff:") if "." in end[0] else str(end[0])
 
 
 def most_connections() -> int:

@@ -6,11 +6,13 @@ import asyncio
 import contextlib
 import datetime as dt
 import os
+import socket
 import ssl
 
 import pytest
 
 from cli import own_certificate
+from cli.listener import listener_at
 from core.errors import Refused
 from core.forwarded import TrustedProxies
 from core.http import Request, Response
@@ -147,6 +149,20 @@ def test_a_trusted_proxy_speaks_for_its_clients(files, lines, seen):
         async with serving(files, proxies=["127.0.0.2/32"]) as port:
             answer = await ask(port, get(*lines, host="inside"), source=STRANGER)
             assert answer[2].decode() == seen
+
+    run(work())
+
+
+@pytest.mark.skipif(not socket.has_dualstack_ipv6(), reason="this machine has no IPv6")
+def test_a_listener_at_every_address_knows_clients_of_ipv4_as_such(files):
+    """A policy that denies a network would not find them there."""
+
+    async def work():
+        server = new_server(tell, tls=ServerCertificate(*files).context)
+        port = await server.listen(listener=listener_at("::", 0))
+        assert (await ask(port, get(host="a")))[2] == b"http://a 127.0.0.1 0"
+        assert (await ask(port, get(), source=STRANGER))[0] == 308
+        await server.stop(0.05)
 
     run(work())
 
