@@ -34,6 +34,7 @@ SIGNED_MAX = 100
 STEPS = frozenset(  # of uploads: method and names in the query
     {
         ("PUT", ""),
+        ("HEAD", ""),  # whether what was stored before a reload is still there
         ("POST", "uploads"),
         ("PUT", "partNumber uploadId"),
         ("GET", "uploadId"),
@@ -382,7 +383,7 @@ async def sign(visit: Visit) -> Response:
 
 
 def _is_upload(one: Wanted) -> bool:
-    """A PUT of an object, or a step of a multipart upload."""
+    """One of the `STEPS`."""
     return bool(one.name) and (one.method, " ".join(sorted(one.query))) in STEPS
 
 

@@ -1,5 +1,5 @@
 // Uploads from the page of a bucket: dropped or chosen, several at once, large files in parts.
-// A file that was cut off goes on where it was when the same one is chosen again. The object store gets the bytes directly.
+// What was cut off goes on where it was when the same is chosen again. The object store gets the bytes directly.
 const drop = document.getElementById("drop"), tray = document.getElementById("tray"), work = document.getElementById("work");
 const waiting = tray.querySelector("[role=alert]"), unreached = document.getElementById("unreached"), ofTab = storage("sessionStorage");
 const { place } = drop.dataset, prefix = decodeURIComponent(drop.dataset.prefix);
@@ -46,7 +46,7 @@ const once = (url, method, body, type, moved) => new Promise((resolve, reject) =
     going.delete(request);
     if (request.status) unreached.hidden = true;
     if (request.status >= 200 && request.status < 300) resolve(request);
-    else reject(Object.assign(new Error(request.responseXML?.querySelector("Message")?.textContent ?? "the object store cannot be reached"), { status: request.status }));
+    else reject(Object.assign(new Error((request.responseText && request.responseXML?.querySelector("Message")?.textContent) || "the object store cannot be reached"), { status: request.status }));
   };
   request.send(body);
 });
@@ -66,6 +66,17 @@ const ask = async (method, name, query, { body = null, type = "", moved, url = "
 
 // -- one file
 
+// A tab remembers what it has stored until all is, with the tag that the store gave it.
+const memoryOf = ({ file, name }) => `upload ${place} ${name} ${file.size} ${file.lastModified}`;
+const remember = (one, tag) => {
+  try { ofTab.setItem(memoryOf(one), tag); } catch (error) { if (error.name !== "QuotaExceededError") throw error; } // the rest is sent again
+};
+const isThere = async (one) => {
+  const tag = ofTab.getItem(memoryOf(one));
+  if (!tag) return false;
+  const answer = await ask("HEAD", one.name, {}).catch((error) => { if (!error.status) throw error; });
+  return answer?.getResponseHeader("ETag") === tag;
+};
 const ahead = async (one) => { // small files are signed with the hundred that follow them, ten minutes before at most
   if (!(performance.now() < one.until)) for (const next of [one, ...files.slice(0, 99)]) {
     if (next.file.size > PART || performance.now() < next.until) continue;
@@ -82,9 +93,10 @@ const typeOf = async (file) => { // text that does not say that it is UTF-8 is s
 const store = async (one, moved) => {
   if (one.error) throw new Error(`it cannot be read (${one.error.name})`);
   const { file, name } = one, type = await typeOf(file);
-  if (file.size <= PART) { await ask("PUT", name, {}, { body: file, type, moved, url: await ahead(one) }); return; }
+  if (await isThere(one)) { moved(file.size); return; }
+  if (file.size <= PART) { remember(one, (await ask("PUT", name, {}, { body: file, type, moved, url: await ahead(one) })).getResponseHeader("ETag")); return; }
   const step = Math.max(PART, Math.ceil(file.size / PARTS));
-  const memory = `upload ${place} ${name} ${file.size} ${file.lastModified}`;
+  const memory = memoryOf(one);
   let id = kept.getItem(memory);
   const there = new Map();
   if (id) {
@@ -118,6 +130,7 @@ const store = async (one, moved) => {
   const answer = await ask("POST", name, { uploadId: id }, { body: `<CompleteMultipartUpload>${parts}</CompleteMultipartUpload>`, type: "application/xml" });
   if (!answer.responseXML?.querySelector("CompleteMultipartUploadResult")) throw new Error("the object store did not finish it");
   kept.removeItem(memory);
+  remember(one, answer.responseXML.querySelector("ETag").textContent);
 };
 
 // -- the tray: at most a hundred rows, sums for the rest
@@ -153,6 +166,7 @@ const run = async () => {
   workers -= 1;
   sum();
   if (workers || failed || stopped) return;
+  for (const key of Object.keys(ofTab)) if (key.startsWith(`upload ${place} `)) ofTab.removeItem(key);
   ofTab.setItem("uploaded", work.textContent); // for the page that shows them
   location.reload();
 };

@@ -105,6 +105,34 @@ def test_a_folder_is_dropped(page: Any, tmp_path: Path) -> None:
     assert page.locator("tbody tr").count() == 50
 
 
+def test_a_folder_goes_on_after_a_reload(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
+    """What was stored is not sent again, unless somebody has removed or replaced it since."""
+    make_bucket(page, "resumed")
+    files = [tmp_path / name for name in ("kept", "removed", "replaced", "refused")]
+    for file in files:
+        file.write_text(file.name)
+    page.route(
+        "**/resumed/refused?*",
+        lambda route: route.fulfill(status=403, headers={"Access-Control-Allow-Origin": "*"}),
+    )
+    page.locator("input[type=file][multiple]").set_input_files(files)
+    page.locator("#tray").get_by_text("3 of 4 stored, 1 failed").wait_for()
+    page.unroute("**/resumed/refused?*")
+    cloud.run("aws", "s3", "rm", "s3://resumed/removed")
+    cloud.run("aws", "s3", "cp", str(files[0]), "s3://resumed/replaced")
+    page.reload()
+    sent: list[str] = []
+    page.on("request", lambda one: sent.append(one.url) if one.method == "PUT" else None)
+    page.locator("input[type=file][multiple]").set_input_files(files)
+    page.get_by_role("link", name="refused", exact=True).wait_for()
+    assert sorted(url.partition("?")[0].rpartition("/")[2] for url in sent) == [
+        "refused",
+        "removed",
+        "replaced",
+    ]
+    assert page.evaluate("sessionStorage.length") == 0
+
+
 def tab_to(page: Any, name: str) -> None:
     """Press the key until what has this name has the focus."""
     named = """(name) => { const one = document.activeElement;
@@ -171,7 +199,9 @@ def test_a_selection_is_deleted_with_the_keyboard_alone(page: Any, tmp_path: Pat
     page.wait_for_url("**/console/keys")
 
 
-def test_a_change_of_the_ring_is_seen_as_it_happens(page: Any, tmp_path: Path) -> None:
+def test_a_change_of_the_ring_is_seen_as_it_happens(
+    page: Any, cloud: RunningCloud, tmp_path: Path
+) -> None:
     """A disk is added by the form, and the page follows by itself until all copies are where they belong."""
     make_bucket(page, "moving")
     files = [tmp_path / str(number) for number in range(20)]
@@ -179,11 +209,12 @@ def test_a_change_of_the_ring_is_seen_as_it_happens(page: Any, tmp_path: Path) -
         file.write_bytes(os.urandom(200_000))
     page.locator("input[type=file][multiple]").set_input_files(files)
     page.get_by_role("link", name="19", exact=True).wait_for(timeout=60_000)
-    (tmp_path / "disk").mkdir()
+    disk = cloud.data.with_name("added-disk")  # it stays for as long as the cloud does
+    disk.mkdir()
     page.keyboard.press("g")
     page.keyboard.press("r")
     page.get_by_role("link", name="Change disks…").click()
-    page.get_by_label("Directory").fill(str(tmp_path / "disk"))
+    page.get_by_label("Directory").fill(str(disk))
     page.get_by_role("button", name="Stage it").click()
     page.get_by_role("button", name="Apply").click()
     page.wait_for_url("**/console/ring")
