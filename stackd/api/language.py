@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any
 
 import msgspec
 
 from core.api.call import Call
+from core.api.fault import bad_request
 from core.api.route import Route
 from core.api.shape import plain_object
 from core.rows import Row
@@ -18,6 +19,7 @@ from stackd.configs import time_text
 from stackd.expressions import Expressions
 from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.functions import Function, conditions_of
+from stackd.kinds import absent
 from stackd.kinds.kind import IN_PLACE, NOT_BUILT, Kind, Property, Task
 from stackd.kinds.table import KINDS, check
 from stackd.languages import functions_of, parsed
@@ -28,6 +30,8 @@ from stackd.template import ALIASES, VERSIONS, Template, nearest
 from stackd.wanted import Design, Wanted
 
 KINDS_OF_VALUES = {"text": "string", "any": "string"}
+# what Heat's validation finds nothing wrong with; a preview refuses it, as whatever would make it does
+WARNED = frozenset({"NotSupported", "ResourcePropertyConflict"})
 PARAMETER_TYPES = {
     "string": "String",
     "number": "Number",
@@ -82,9 +86,10 @@ class Language:
     async def validate(self, call: Call) -> dict[str, Any]:
         """A template's parameters, or what is wrong in it. Of values only those that are given are looked up."""
         own(call)
+        borne = _borne(call)
         try:
             wanted, _ = await sources.asked_for(self._service, whose(call), call.body)
-            found, design = await self._service.offload(self._validate, call, wanted)
+            found, design = await self._service.offload(self._validate, call, wanted, borne)
             admins = givers(call.identity, call.identity.project_id)
             stack = {**whose(call), "action": stacks.INIT, "wanted": {"admins": admins}}
             given = {*wanted.environment.parameters, *wanted.environment.parameter_defaults}
@@ -94,7 +99,9 @@ class Language:
             raise invalid(error) from None
         return found
 
-    def _validate(self, call: Call, wanted: Wanted) -> tuple[dict[str, Any], Design]:
+    def _validate(
+        self, call: Call, wanted: Wanted, borne: Collection[str]
+    ) -> tuple[dict[str, Any], Design]:
         try:
             wanted = msgspec.structs.replace(wanted, region=self._service.region)
             template = parsed(wanted.template)
@@ -111,7 +118,7 @@ class Language:
             }
             facts = stacks.facts_of(facts_row)
             design = Design(wanted, facts, evaluate=Expressions(), unknown=unknown)
-            check(design)
+            warnings = check(design, borne)
         except TemplateFault as error:
             raise invalid(error) from None
         asked = wanted.environment
@@ -123,10 +130,12 @@ class Language:
                 registry.setdefault(one.type, one.type)
         registry["resources"] = asked.resource_registry.get("resources") or {}
         found = _described(template, asked.parameters)
+        if warnings:
+            found["Warnings"] = list(warnings.values())
         if call.query.flag("show_nested"):
             stack = {**facts_row, "wanted": msgspec.to_builtins(wanted)}
             try:
-                nested = self._nested(stack, design, Room(), stacks.DEPTH_MAX)
+                nested = self._nested(stack, design, Room(), stacks.DEPTH_MAX, borne)
             except TemplateFault as error:
                 raise invalid(error) from None
             if nested:
@@ -139,17 +148,24 @@ class Language:
         }
         return found, design
 
-    def _nested(self, stack: Row, design: Design, room: Room, depth: int) -> dict[str, Any]:
+    def _nested(
+        self, stack: Row, design: Design, room: Room, depth: int, borne: Collection[str]
+    ) -> dict[str, Any]:
         """The same of each template within. Raises TemplateFault."""
         room.take(design)
         found = {}
         for name, one in design.resources.items():
-            inner = within(self._service, stack, design, name) if depth else None
+            try:
+                inner = within(self._service, stack, design, name) if depth else None
+            except TemplateFault as error:
+                if error.code not in borne:
+                    raise
+                inner = None
             if inner is None:
                 continue
             row, its = inner
             told = _described(its.template, row["wanted"]["environment"]["parameters"])
-            if nested := self._nested(row, its, room, depth - 1):
+            if nested := self._nested(row, its, room, depth - 1, borne):
                 told["NestedParameters"] = nested
             found[name] = {**told, "Type": one.type}
         return found
@@ -287,6 +303,14 @@ class Language:
         """Which release this is."""
         own(call)
         return {"api": {"revision": "0.1.0"}, "engine": {"revision": "0.1.0"}}
+
+
+def _borne(call: Call) -> frozenset[str]:
+    """Kinds of faults that a validation only tells of. Raises Fault 400."""
+    codes = set((call.query.get("ignore_errors") or "").split(",")) - {""}
+    if others := sorted(codes - {absent.ERROR_CODE}):
+        raise bad_request(f"Invalid codes in ignore_errors : {others!r:.200}")
+    return WARNED | {absent.UNAVAILABLE} if codes else WARNED
 
 
 def _about(function: Function) -> str:

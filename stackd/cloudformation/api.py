@@ -404,7 +404,9 @@ class CloudFormation:
     async def validate(self, call: Call, given: Given) -> Given:
         """ValidateTemplate."""
         template = self._request(given, None)["template"]
-        await self._ask(call, "POST", "validate", {"template": template})
+        judged = await self._ask(call, "POST", "validate", {"template": template})
+        if warnings := judged.get("Warnings"):  # this answer has no place for them
+            raise invalid(warnings[0])
         raw = await self._offload(loaded, str(template))
         found = await self._offload(parsed, raw)
         names = ("ParameterKey", "DefaultValue", "NoEcho", "Description")

@@ -37,7 +37,9 @@ class Deployment(Handle):
             "list", default=[stacks.CREATE, stacks.UPDATE], change=IN_PLACE, allowed=ACTIONS
         ),
         "name": Property(change=IN_PLACE),
-        "signal_transport": Property(default=TRANSPORTS[0], allowed=TRANSPORTS),
+        "signal_transport": Property(
+            default=TRANSPORTS[0], allowed=TRANSPORTS, unbuilt=("ZAQAR_SIGNAL",)
+        ),
     }
     attributes: ClassVar = {
         deployments.STDOUT: "what it has written",

@@ -35,7 +35,7 @@ class NeedsAdmin(Refused):
 class Property(msgspec.Struct, frozen=True):
     """What a property may be, and what its change does to the resource. `kind` is text, number, integer, boolean, list or map.
 
-    Of a list `allowed` and `parts` say what its items may be; `least` and `most` bound a number.
+    Of a list `allowed` and `parts` say what its items may be; `least` and `most` bound a number. `unbuilt` are values that Heat allows, too.
     """
 
     kind: str = "text"
@@ -47,6 +47,7 @@ class Property(msgspec.Struct, frozen=True):
     parts: Mapping[str, Property] | None = None
     least: float | None = None
     most: float | None = None
+    unbuilt: tuple[str, ...] = ()
 
 
 NOT_BUILT = Property("none")  # Heat has it, and no service here could do what it says
@@ -321,6 +322,8 @@ def fitted(one: Property, value: Any, place: str) -> Any:
     if one.kind == "list" and (one.allowed or one.parts):
         item = Property("map" if one.parts else "text", allowed=one.allowed, parts=one.parts)
         return [fitted(item, part, f"{place}[{at}]") for at, part in enumerate(found)]
+    if found in one.unbuilt:
+        raise TemplateFault(f"{found} is not built", place, kind="NotSupported")
     if one.allowed and found not in one.allowed:
         raise TemplateFault(f'"{found}" is not an allowed value {list(one.allowed)}', place)
     if (one.least is not None and found < one.least) or (one.most is not None and found > one.most):

@@ -234,7 +234,7 @@ class Stack(Nested):
                 f'Cannot establish connection to Heat endpoint at region "{asked}" due to '
                 f'"public endpoint for orchestration service in {asked} region not found"'
             )
-            raise TemplateFault(text)
+            raise TemplateFault(text, kind="NotSupported")
         try:
             if properties["template"] is not UNKNOWN:
                 parsed(loaded(properties["template"]))

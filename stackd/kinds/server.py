@@ -120,7 +120,7 @@ class Server(ApiKind):
             default=REPLACED, allowed=(REPLACED, IGNORED, REBUILD), change=IN_PLACE
         ),
         "software_config_transport": Property(
-            default=TRANSPORTS[0], allowed=TRANSPORTS, change=IN_PLACE
+            default=TRANSPORTS[0], allowed=TRANSPORTS, change=IN_PLACE, unbuilt=("ZAQAR_MESSAGE",)
         ),
         "metadata": Property("map", change=IN_PLACE),
         "availability_zone": Property(),

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 from core.rows import Row
@@ -10,6 +10,7 @@ from stackd.environment import is_template
 from stackd.fault import TemplateFault
 from stackd.functions import NOTHING, UNKNOWN, attributes_in
 from stackd.kinds import (
+    absent,
     alarm,
     amazon_compute,
     amazon_network,
@@ -154,18 +155,28 @@ def _given(design: Design, name: str) -> dict[str, Any] | None:
     return {key: one for key, one in found.items() if one is not NOTHING}
 
 
-def check(design: Design) -> None:
-    """Raise TemplateFault for what is wrong in any resource's properties, and for attributes that nobody tells."""
+def check(design: Design, borne: Collection[str] = ()) -> dict[str, str]:
+    """Raise TemplateFault for what is wrong in any resource's properties, and for attributes that nobody tells.
+
+    Faults of the kinds that are `borne` are told instead, by the names of their resources, which are judged no further.
+    """
+    found = {}
     for name in design.resources:
-        properties_of(design, name)
+        try:
+            properties_of(design, name)
+        except TemplateFault as error:
+            if error.code not in borne:
+                raise
+            found[name] = error.message
     places = {f"resources.{name}": one.properties for name, one in design.resources.items()}
     places |= {f"outputs.{name}": one.value for name, one in design.template.outputs.items()}
     for place, value in places.items():
         for name, attribute in attributes_in(value):
             if attribute == CONSOLES and place.startswith("resources."):
                 raise TemplateFault(f"{CONSOLES} hold for minutes: outputs alone have them", place)
-            if name in design.resources:
+            if name in design.resources and name not in found:
                 _check_attribute(design, name, attribute, place)
+    return found
 
 
 def _check_attribute(design: Design, name: str, attribute: str, place: str) -> None:
@@ -203,5 +214,6 @@ def kind_of(name: str, place: str) -> Kind:
         return EXTERNAL
     if is_template(name):
         return nested.FILE
+    absent.check(name, place)
     text = f"The Resource Type ({name}) could not be found.{nearest(name, KINDS)}"
     raise TemplateFault(text, place, kind="ResourceTypeNotFound")

@@ -48,7 +48,11 @@ def url(task: Task) -> str:
 class Handle(Kind):
     """OS::Heat::WaitConditionHandle."""
 
-    properties: ClassVar = {"signal_transport": Property(default=TRANSPORTS[0], allowed=TRANSPORTS)}
+    properties: ClassVar = {
+        "signal_transport": Property(
+            default=TRANSPORTS[0], allowed=TRANSPORTS, unbuilt=("ZAQAR_SIGNAL",)
+        )
+    }
     attributes: ClassVar = {
         "endpoint": "where to say that something is done",
         "token": "empty: the address has all that is needed",

@@ -59,9 +59,13 @@ def ids(site: StackSite, stack: dict[str, Any]) -> dict[str, str]:
     ],
 )
 def test_what_would_be_left_out_is_refused(site: StackSite, one: Any, words: str) -> None:
-    reply = site.stack("POST", "/validate", {"template": template_of(one=one)})
-    assert reply.status == 400
-    assert words in reply.body["error"]["message"]
+    body = {"stack_name": "one", "template": template_of(one=one)}
+    for path in ("/stacks", "/stacks/preview"):
+        reply = site.stack("POST", path, body)
+        assert reply.status == 400
+        assert words in reply.body["error"]["message"]
+    judged = site.stack("POST", "/validate", body).body
+    assert words in str(judged.get("Warnings") or judged["error"]["message"])
 
 
 @pytest.mark.parametrize("name", KINDS)

@@ -1,0 +1,73 @@
+"""A validation ends as Heat's does in a cloud with our services, and tells what could not be made."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from stackd.kinds import absent
+from stackd.kinds.table import KINDS
+from tests.stack_site import StackSite, for_test, resource, template_of
+
+IGNORING = "/validate?ignore_errors=99001"  # as the examples of heat-templates are judged
+
+
+def judged(site: StackSite, path: str, template: Any, **more: Any) -> tuple[int, str]:
+    """The status, and what is said against a template."""
+    reply = site.stack("POST", path, {"stack_name": "one", "template": template, **more})
+    return reply.status, reply.body.get("explanation") or " ".join(reply.body.get("Warnings", ()))
+
+
+def using(one: Any, **more: Any) -> dict[str, Any]:
+    """A template in which others ask a resource for something."""
+    asked = {"get_attr": ["one", "vip", "port_id"]}
+    return template_of({"port": asked}, one=one, user=for_test(value=asked), **more)
+
+
+def test_a_type_of_a_missing_service_is_an_error_that_can_be_ignored(site: StackSite) -> None:
+    template = using(resource("OS::Octavia::LoadBalancer", vip_subnet="a"))
+    status, text = judged(site, "/validate", template)
+    assert (status, "HEAT-E99001 Service octavia is not available" in text) == (400, True)
+    assert judged(site, IGNORING, template) == (200, text)
+    assert judged(site, f"{IGNORING}&show_nested=1", template) == (200, text)
+    for path in ("/stacks", "/stacks/preview"):
+        assert judged(site, f"{path}?ignore_errors=99001", template) == (400, text)
+    assert judged(site, "/validate?ignore_errors=99001,7", template_of())[0] == 400
+
+
+@pytest.mark.parametrize(
+    "one",
+    [
+        resource("OS::Neutron::Pool", protocol="HTTP"),
+        resource("OS::Heat::WaitConditionHandle", signal_transport="ZAQAR_SIGNAL"),
+        resource("OS::Nova::Server", flavor="f", networks=[{"port": "p"}], security_groups=["g"]),
+        resource("OS::Heat::Stack", context={"region_name": "far"}, template="{}"),
+    ],
+)
+def test_what_is_valid_and_cannot_be_made_is_told(site: StackSite, one: Any) -> None:
+    status, text = judged(site, "/stacks/preview", using(one))
+    assert status == 400
+    assert judged(site, "/validate", using(one)) == (200, text)
+
+
+def test_everything_else_is_judged_all_the_same(site: StackSite) -> None:
+    """Other resources, types that nobody has, and templates within."""
+    queue = resource("OS::Zaqar::Queue")
+    for wrong, words in ((for_test(valeu=1), "mean value"), (resource("OS::Zaqar::Q"), "found")):
+        status, text = judged(site, IGNORING, using(queue, wrong=wrong))
+        assert (status, words in text) == (400, True)
+    outer, files = template_of(a=resource("in.yaml")), {"in.yaml": json.dumps(using(queue))}
+    assert judged(site, "/validate?show_nested=1", outer, files=files)[0] == 400
+    assert judged(site, f"{IGNORING}&show_nested=1", outer, files=files)[0] == 200
+    assert "Warnings" not in site.stack("POST", IGNORING, {"template": template_of()}).body
+
+
+def test_amazons_validation_has_no_warnings_and_refuses(site: StackSite) -> None:
+    template = json.dumps({"Resources": {"One": {"Type": "AWS::RDS::DBInstance"}}})
+    assert "not built" in site.aws("ValidateTemplate", TemplateBody=template)["Error"]["Message"]
+
+
+def test_no_type_is_both_here_and_absent() -> None:
+    assert not KINDS.keys() & {*absent.SERVICES, *absent.OTHERS}
