@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from typing import Any
 from urllib.parse import quote
@@ -121,7 +122,12 @@ def full(call: Call, row: Row, design: Design | None, outputs: stacks.Outputs) -
         values = {
             name: HIDDEN if name in hidden else one for name, one in design.parameters.items()
         }
-        parameters |= masked(row, {name: text_of(one) for name, one in values.items()})
+        texts = {name: text_of(one) for name, one in values.items()}
+        for name, text in texts.items():
+            is_json = design.template.parameters[name]["type"] == "json" and name not in hidden
+            if is_json and masked(row, text) == text:  # a secret is known by its plain text
+                texts[name] = json.dumps(values[name])
+        parameters |= masked(row, texts)
         told = [output(design, name, outputs) for name in design.template.outputs]
     description = "" if design is None else design.template.description
     return {

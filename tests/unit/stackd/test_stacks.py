@@ -10,7 +10,7 @@ import pytest
 from core import rows
 from stackd import stacks
 from tests.compute_site import IMAGE
-from tests.stack_site import StackSite, template_of
+from tests.stack_site import StackSite, resource, template_of
 
 WEB: dict[str, Any] = {
     "heat_template_version": "2018-08-31",
@@ -279,3 +279,18 @@ def test_an_id_means_its_stack_whatever_others_are_called(site: StackSite) -> No
     assert site.stack("GET", f"/stacks/{meant}").headers["location"].endswith(f"/{meant}")
     [described] = site.aws("DescribeStacks", StackName=meant)["Stacks"]
     assert described["StackName"].startswith("meant")
+
+
+def test_a_parameter_of_json_is_shown_as_json(site: StackSite) -> None:
+    """As Heat writes it: Terraform compares it with what it gave. What is hidden stays so, in stacks within too."""
+    given = {"labels": '{"team": "shop", "on": true}', "ports": '["80", "443"]'}
+    declared: dict[str, Any] = {name: {"type": "json"} for name in given}
+    files = {"in.yaml": "{heat_template_version: 2018-08-31, parameters: {lent: {type: json}}}"}
+    template = template_of(inner=resource("in.yaml", lent={"get_param": "secret"}))
+    template["parameters"] = declared | {"secret": {"type": "json", "hidden": True}}
+    shown = site.make(template, parameters=given | {"secret": {"word": "sesame"}}, files=files)
+    assert {name: shown["parameters"][name] for name in given} == given
+    assert shown["parameters"]["secret"] == "******"
+    (link,) = [one for one in site.resources()["inner"]["links"] if one["rel"] == "nested"]
+    inner = site.stack("GET", "/stacks/" + link["href"].partition("/stacks/")[2]).body["stack"]
+    assert inner["parameters"]["lent"] == "******"
