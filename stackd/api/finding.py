@@ -31,8 +31,10 @@ async def found(db: Connection, call: Call) -> Row:
     mine = table.c.project_id == project_id
     if stack_id is None:
         by_id = (table.c.id == name) & (sa.true() if sees_all else mine)
-        statement = sa.select(table).where(mine & (table.c.name == name) | by_id)
-        statement = statement.where(table.c.deleted_us == 0)
+        by_name = mine & (table.c.name == name) & (table.c.deleted_us == 0)
+        if call.request.method != "GET":  # one that has gone is still looked at by its id
+            by_id &= table.c.deleted_us == 0
+        statement = sa.select(table).where(by_name | by_id)
         # an id counts first: anybody in a project may call a stack by that of another
         order = table.c.id != name, table.c.owner_id.is_not(None)
         row = await rows.first(db, statement.order_by(*order))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Mapping
 from typing import Any
 
 import sqlalchemy as sa
@@ -30,6 +31,14 @@ from stackd.service import Service
 
 ROUNDS = {"suspend": stacks.SUSPEND, "resume": stacks.RESUME, "check": stacks.CHECK}
 ACTIONS = (*ROUNDS, "cancel_update", "cancel_without_rollback")
+OF_RESOURCES = {  # filters of a list, with their columns
+    **{name: name for name in ("name", "type", "status", "action", "id")},
+    "physical_resource_id": "physical_id",
+}
+OF_EVENTS = {
+    **{name: name for name in ("resource_name", "resource_type")},
+    **{f"resource_{name}": name for name in ("action", "status")},
+}
 
 
 class Resources:
@@ -67,11 +76,10 @@ class Resources:
         async with self._database.read() as db:
             row = await found(db, call)
             held = await self._within(db, row, min(int(depth), stacks.DEPTH_MAX))
-        wanted = {
-            name: one
-            for name, one in call.query.fields
-            if name in {"name", "type", "status", "action", "id"}
-        }
+        known = {*OF_RESOURCES, "nested_depth", "with_detail"}
+        if others := sorted({name for name, _ in call.query.fields} - known):
+            raise bad_request(f"Invalid filter parameters {others!r:.200}")
+        wanted = _filters(call, OF_RESOURCES)
         detail = call.query.flag("with_detail")
         users = defaultdict[tuple[str, str], set[str]](set)
         for owner, one in held:
@@ -82,7 +90,7 @@ class Resources:
                 view.resource(call, owner, one, detail=detail)
                 | {"required_by": sorted(users[owner["id"], one["name"]])}
                 for owner, one in held
-                if all(str(one[name]) == value for name, value in wanted.items())
+                if all(one[column] in values for column, values in wanted.items())
             ]
         }
 
@@ -217,6 +225,8 @@ class Resources:
         async with self._database.read() as db:
             owner = await found(db, call)
             conditions = [stacks.EVENTS.c.stack_id == owner["id"]]
+            for column, values in _filters(call, OF_EVENTS).items():
+                conditions.append(stacks.EVENTS.c[column].in_(values))
             if "resource_name" in call.variables:
                 conditions.append(stacks.EVENTS.c.resource_name == call.variables["resource_name"])
             order = stacks.EVENTS.c.number
@@ -276,6 +286,15 @@ class Resources:
             return {}
         reason = f"Stack {action} started"
         return {"action": action, "status": stacks.IN_PROGRESS, "reason": reason}
+
+
+def _filters(call: Call, columns: Mapping[str, str]) -> dict[str, list[str]]:
+    """The values that a list asks for, by their columns: of several for one, any will do."""
+    found = defaultdict[str, list[str]](list)
+    for name, value in call.query.fields:
+        if name in columns:
+            found[columns[name]].append(value)
+    return found
 
 
 def _cancelled(row: Row, *, goes_back: bool) -> Row:

@@ -58,7 +58,11 @@ SOURCES = {
 }
 NOTHING = stacks.Outputs({}, {})
 CHANGES = (stacks.CREATE, stacks.UPDATE)
-SORTED = {"updated_at": "updated_us", "stack_name": "name", "name": "name"}
+SORTED = {
+    **dict.fromkeys(("updated_at", "updated_time"), "updated_us"),
+    **dict.fromkeys(("stack_name", "name"), "name"),
+    **dict.fromkeys(("stack_status", "status"), "status"),
+}
 
 
 BY_NAME = {  # operations that a path without the id leads to

@@ -125,3 +125,43 @@ def test_a_deleted_stack_is_remembered_without_its_files(site: StackSite) -> Non
     row = site.row()
     assert (row["wanted"]["files"], row["former"]) == ({}, None)
     assert "one" in site.stack("GET", f"{site.path()}/template").body["resources"]
+
+
+def test_stacks_are_sorted_by_the_names_that_they_are_shown_with(site: StackSite) -> None:
+    for name in "ab":
+        site.env.advance(1)
+        site.make(template_of(one=for_test()), name)
+    for name in "ba":
+        site.env.advance(1)
+        site.change(template_of(one=for_test(fail=name == "a")), name)
+    for key in ("updated_time", "stack_status"):
+        assert names(site, f"sort_keys={key}&sort_dir=asc") == ["b", "a"]
+
+
+def test_resources_and_events_are_filtered(site: StackSite) -> None:
+    """Of several values for one field any will do; the filter comes before the limit."""
+    site.make(template_of(a=for_test(), b=for_test("a"), c=for_test("b", fail=True)))
+
+    def found(what: str, query: str) -> list[str]:
+        reply = site.stack("GET", f"{site.path()}/{what}?{query}")
+        return sorted(one["resource_name"] for one in reply.body[what])
+
+    assert found("resources", "name=a&name=c") == ["a", "c"]
+    made = site.resources()["b"]["physical_resource_id"]
+    assert found("resources", f"physical_resource_id={made}") == ["b"]
+    assert site.stack("GET", f"{site.path()}/resources?colour=red").status == 400
+    assert found("events", "resource_status=FAILED") == ["c", "one"]
+    assert found("events", "resource_status=FAILED&resource_type=OS::Heat::Stack") == ["one"]
+    assert found("events", "resource_name=b&resource_action=CREATE&limit=1") == ["b"]
+    assert found("events", "resource_action=DELETE") == []
+
+
+def test_a_stack_that_has_gone_is_looked_at_by_its_id(site: StackSite) -> None:
+    """As `openstack stack list --deleted` tells it; by its own project alone."""
+    made = site.make(template_of(one=for_test()))["id"]
+    site.delete()
+    for more in ("", "/events"):
+        assert site.stack("GET", f"/stacks/{made}{more}").status == 302
+        assert site.stack("GET", f"/stacks/{made}{more}", who="other").status == 404
+        assert site.stack("GET", f"/stacks/one{more}").status == 404
+    assert site.stack("DELETE", f"/stacks/{made}").status == 404
