@@ -147,15 +147,22 @@ def install(
     installation.write(config, new_secrets())
 
 
+def new_password(size: int = 24) -> str:
+    """Of so many random bytes. It never begins with a dash: after `--os-password` that would be taken for an option."""
+    while (found := secrets.token_urlsafe(size)).startswith("-"):
+        pass
+    return found
+
+
 def new_secrets() -> Secrets:
     """Fresh keys and root credentials."""
     return Secrets(
         cluster_key=secrets.token_bytes(32),
         token_key=secrets.token_bytes(32),
         access_key="RS" + secrets.token_hex(9).upper(),
-        secret_key=secrets.token_urlsafe(30),
+        secret_key=new_password(30),
         user="admin:admin",
-        key=secrets.token_urlsafe(24),
+        key=new_password(),
         account="AUTH_" + secrets.token_hex(16),
-        demo_key=secrets.token_urlsafe(24),
+        demo_key=new_password(),
     )

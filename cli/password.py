@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import secrets
 from pathlib import Path
 
 import click
 import msgspec
 
 from cli.credentials import RIGHT, state_of_password
+from cli.install import new_password
 from cli.openstack import OpenStack
 from cli.options import data_option
 from core.errors import Conflict
@@ -28,7 +28,7 @@ def password(data: Path, *, ask: bool) -> None:
     wanted = (
         click.prompt("Password", hide_input=True, confirmation_prompt=True)
         if ask
-        else secrets.token_urlsafe(24)
+        else new_password()
     )
     name = asyncio.run(set_password(installation, wanted))
     installation.write(installation.config(), msgspec.structs.replace(known, key=wanted))
