@@ -76,24 +76,28 @@ NETWORK = Shape(
     more=False,
 )
 FILE = Shape({"path": text(), "contents": base64_text(1 << 20)}, ["path"], more=False)
-HINTS = Shape(
-    {"group": uuid, "different_host": anything, "same_host": anything},
-    more=False,  # what a scheduler keeps for itself is not taken from users (CVE-2026-46448)
-)
+HEEDED = {"group": uuid, "different_host": anything, "same_host": anything}
+HINTS = Shape(HEEDED, more=False)
+# what a scheduler keeps for itself is not taken from users (CVE-2026-46448)
+HINTS_RESERVED = ("_", "source_node", "requested_destination", "shelved_image")
 HINTS_NOT_BUILT = frozenset(
     {"query", "target_cell", "different_cell", "build_near_host_ip", "cidr"}
 )
 
 
-def hints(value: dict[str, Any], where: str) -> None:
-    """Hints for the scheduler. Raises Fault 400, 501."""
+def hints(value: dict[str, Any], where: str) -> dict[str, Any]:
+    """Those hints that the scheduler heeds: others are for the filters of other clouds, as in Nova, and are not kept. Raises Fault 400, 501."""
     for key in value:
         if key in HINTS_NOT_BUILT:
             raise not_built(f"The scheduler hint {key}")
+    value = {
+        key: one for key, one in value.items() if key in HEEDED or key.startswith(HINTS_RESERVED)
+    }
     HINTS(value, where)
     for key in ("same_host", "different_host"):
         named = value.get(key, [])
         array(uuid)(named if isinstance(named, list) else [named], f"{where}.{key}")
+    return value
 
 
 def networks(value: Any, where: str) -> None:
