@@ -349,7 +349,7 @@ class Change(Look):
             if is_due:
                 await kind.update(task, {name: properties.get(name) for name in changes})
                 columns |= {"action": UPDATE, "status": IN_PROGRESS, "data": task.data}
-                columns["updated_us"] = fresh["updated_us"]
+                columns |= {name: fresh[name] for name in ("updated_us", "reason")}
             await rows.update(db, RESOURCES, row["id"], columns)
             if "status" in columns:
                 await stacks.note(db, self._service, self._stack, {**row, **columns})
@@ -437,6 +437,7 @@ class Change(Look):
                     task = self._task(await self.current(db, row))
                     await kind.remove(task)
                     columns = {"action": DELETE, "status": IN_PROGRESS, "data": task.data}
+                    columns["reason"] = "state changed"
                     await rows.update(db, RESOURCES, row["id"], columns)
                     await stacks.note(db, self._service, self._stack, {**row, **columns})
                 self._done = True

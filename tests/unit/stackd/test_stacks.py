@@ -10,7 +10,7 @@ import pytest
 from core import rows
 from stackd import stacks
 from tests.compute_site import IMAGE
-from tests.stack_site import StackSite, resource, template_of
+from tests.stack_site import StackSite, for_test, resource, template_of
 
 WEB: dict[str, Any] = {
     "heat_template_version": "2018-08-31",
@@ -294,3 +294,15 @@ def test_a_parameter_of_json_is_shown_as_json(site: StackSite) -> None:
     (link,) = [one for one in site.resources()["inner"]["links"] if one["rel"] == "nested"]
     inner = site.stack("GET", "/stacks/" + link["href"].partition("/stacks/")[2]).body["stack"]
     assert inner["parameters"]["lent"] == "******"
+
+
+def test_a_failure_is_not_the_reason_of_what_is_done_after_it(site: StackSite) -> None:
+    """Neither of the next change, nor of a removal."""
+    site.make(template_of(one=for_test(value="a")))
+    for value in "bc":
+        shown = site.change(template_of(one=for_test(value=value, fail=True)))
+        assert shown["stack_status"] == "UPDATE_FAILED"
+    site.delete()
+    events = site.stack("GET", f"{site.path()}/events").body["events"]
+    blamed = {one["resource_status"] for one in events if "failed" in one["resource_status_reason"]}
+    assert blamed == {"UPDATE_FAILED"}
