@@ -11,24 +11,29 @@ from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.route import Route
 from core.api.shape import plain_object
+from core.columns import NAME_CHARS
 from core.rows import Row
 from stackd import constraints, sources, stacks
 from stackd.api.finding import own, whose
 from stackd.api.stacks import BODY_BYTES_MAX, plainly
+from stackd.cloudformation.template import VERSIONS as AMAZON_VERSIONS
 from stackd.configs import time_text
 from stackd.expressions import Expressions
 from stackd.fault import StackFault, TemplateFault, invalid
-from stackd.functions import Function, conditions_of
+from stackd.functions import Function
 from stackd.kinds import absent
 from stackd.kinds.kind import IN_PLACE, NOT_BUILT, Kind, Property, Task
 from stackd.kinds.table import KINDS, check
-from stackd.languages import functions_of, parsed
+from stackd.languages import dialect_of, parsed
 from stackd.outline import NOBODY, Room, within
+from stackd.pattern import fits
 from stackd.rights import givers
 from stackd.service import Service
 from stackd.template import ALIASES, VERSIONS, Template, nearest
 from stackd.wanted import Design, Wanted
 
+SUPPORTED = "SUPPORTED"  # as all types are
+AMAZONS = {f"{key}.{version}": version for key, version in AMAZON_VERSIONS.items()}
 KINDS_OF_VALUES = {"text": "string", "any": "string"}
 # what Heat's validation finds nothing wrong with; a preview refuses it, as whatever would make it does
 WARNED = frozenset({"NotSupported", "ResourcePropertyConflict"})
@@ -174,7 +179,14 @@ class Language:
         """Names of all types."""
         own(call)
         wanted = call.query.get("name") or ""
-        names = sorted(name for name in KINDS if wanted.lower() in name.lower())
+        if len(wanted) > NAME_CHARS:
+            raise bad_request(f"The name is longer than {NAME_CHARS} characters.")
+        try:
+            names = await self._service.offload(_types_like, wanted)
+        except TemplateFault as error:
+            raise invalid(error) from None
+        if call.query.get("support_status") not in {None, SUPPORTED}:
+            names = []
         if call.query.flag("with_description"):
             told = [
                 {"resource_type": name, "description": (KINDS[name].__doc__ or "").split("\n")[0]}
@@ -199,7 +211,7 @@ class Language:
             "properties": _properties(kind.words or kind.properties),
             "attributes": {name: {"description": told} for name, told in kind.attributes.items()},
             "support_status": {
-                "status": "SUPPORTED",
+                "status": SUPPORTED,
                 "message": None,
                 "version": None,
                 "previous_status": None,
@@ -262,18 +274,20 @@ class Language:
             }
             for one in VERSIONS
         ]
+        told += [{"version": one, "type": "cfn", "aliases": []} for one in AMAZONS]
         return {"template_versions": told}
 
     async def functions(self, call: Call) -> dict[str, Any]:
         """Functions of a version."""
         own(call)
         told = call.variables["version"].removeprefix("heat_template_version.")
-        version = ALIASES.get(told, told)
-        if version not in VERSIONS:
+        version = AMAZONS.get(told) or ALIASES.get(told, told)
+        if version not in VERSIONS and told not in AMAZONS:
             raise StackFault(404, "NotFound", f"Template with version {told[:80]} not found")
-        found = functions_of(version)
-        if call.query.flag("with_condition_func") and version >= "2016-10-14":
-            found = {**conditions_of(version), **found}
+        dialect = dialect_of(version)
+        found = dialect.functions
+        if call.query.flag("with_condition_func") and (told in AMAZONS or version >= "2016-10-14"):
+            found = {**dialect.conditions, **found}
         return {
             "template_functions": [
                 {"functions": name, "description": _about(one)}
@@ -313,6 +327,11 @@ def _borne(call: Call) -> frozenset[str]:
     return WARNED | {absent.UNAVAILABLE} if codes else WARNED
 
 
+def _types_like(wanted: str) -> list[str]:
+    """Those that have a pattern in their names. Raises TemplateFault."""
+    return sorted(name for name in KINDS if fits(f"(?i).*(?:{wanted}).*", name, "name"))
+
+
 def _about(function: Function) -> str:
     """What a function does, in a line."""
     return (function.__doc__ or "").split("\n")[0]
@@ -335,8 +354,13 @@ def _described(template: Template, given: Mapping[str, Any]) -> dict[str, Any]:
             told["Default"] = schema["default"]
         if given.get(name) is not None:
             told["Value"] = given[name]
-        for constraint in schema.get("constraints") or ():
+        if schema.get("tags"):
+            told["Tags"] = schema["tags"]
+        several = schema.get("constraints") or ()
+        for constraint in several:
             told |= _constraint(constraint)
+        if about := [str(one["description"]) for one in several if one.get("description")]:
+            told["ConstraintDescription"] = " ".join(about)
         found["Parameters"][name] = told
     return found
 
@@ -353,7 +377,7 @@ def _constraint(one: Mapping[str, Any]) -> dict[str, Any]:
         for end in ("min", "max"):
             if (one.get(kind) or {}).get(end) is not None:
                 found[f"{end.title()}{suffix}"] = one[kind][end]
-    return found
+    return found | {str(part).title(): value for part, value in (one.get("modulo") or {}).items()}
 
 
 def _in_amazon_words(

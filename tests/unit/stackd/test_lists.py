@@ -165,3 +165,22 @@ def test_a_stack_that_has_gone_is_looked_at_by_its_id(site: StackSite) -> None:
         assert site.stack("GET", f"/stacks/{made}{more}", who="other").status == 404
         assert site.stack("GET", f"/stacks/one{more}").status == 404
     assert site.stack("DELETE", f"/stacks/{made}").status == 404
+
+
+def test_types_are_found_by_a_pattern(site: StackSite) -> None:
+    def found(query: str) -> Any:
+        return site.stack("GET", f"/resource_types?{query}").body.get("resource_types")
+
+    assert found("name=OS::Nova.*Pair") == found("name=nova::key") == ["OS::Nova::KeyPair"]
+    assert found("support_status=SUPPORTED") == found("")
+    assert found("support_status=DEPRECATED") == []
+    assert site.stack("GET", "/resource_types?name=(").status == 400
+
+
+def test_every_version_that_is_read_is_listed_with_its_functions(site: StackSite) -> None:
+    listed = site.stack("GET", "/template_versions").body["template_versions"]
+    assert [one["type"] for one in listed] == ["hot"] * 11 + ["cfn"] * 2
+    for one in listed:
+        told = site.stack("GET", f"/template_versions/{one['version']}/functions").body
+        names = {each["functions"] for each in told["template_functions"]}
+        assert ("get_param" if one["type"] == "hot" else "Fn::Sub") in names

@@ -71,3 +71,13 @@ def test_amazons_validation_has_no_warnings_and_refuses(site: StackSite) -> None
 
 def test_no_type_is_both_here_and_absent() -> None:
     assert not KINDS.keys() & {*absent.SERVICES, *absent.OTHERS}
+
+
+def test_all_that_a_parameter_says_is_told(site: StackSite) -> None:
+    """Forms are made of it."""
+    even = {"modulo": {"step": 2, "offset": 0}, "description": "Even."}
+    constraints = [even, {"range": {"min": 0}, "description": "Not below 0."}]
+    declared = {"n": {"type": "number", "tags": ["x"], "constraints": constraints}}
+    reply = site.stack("POST", "/validate", {"template": template_of() | {"parameters": declared}})
+    told = {"Step": 2, "Offset": 0, "Tags": ["x"], "ConstraintDescription": "Even. Not below 0."}
+    assert told.items() <= reply.body["Parameters"]["n"].items()
