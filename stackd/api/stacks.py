@@ -19,6 +19,7 @@ from core.api.fault import bad_request
 from core.api.route import Route
 from core.api.shape import Shape, boolean, integer, nullable, text
 from core.database import Connection
+from core.errors import Refused
 from core.rows import Row
 from stackd import constraints, exports, handover, preview, room, snapshots, sources, stacks
 from stackd.api import view
@@ -28,8 +29,9 @@ from stackd.fault import ODD, StackFault, TemplateFault, invalid
 from stackd.kinds.kind import Task
 from stackd.kinds.table import check
 from stackd.masking import HIDDEN
-from stackd.outline import NOBODY, outline
+from stackd.outline import NOBODY, Room, outline
 from stackd.parameters import check_immutable
+from stackd.preview_within import levels
 from stackd.rights import givers, is_closed
 from stackd.service import Service
 from stackd.wanted import Design, Wanted, secrets_of, without_hidden
@@ -307,13 +309,23 @@ class Stacks:
             raise invalid(error) from None
 
     async def preview_update(self, call: Call) -> dict[str, Any]:
-        """What an update would do to each resource."""
+        """What an update would do to each resource; with `show_nested` to those of stacks within, too."""
         if call.body.get("converge"):
             raise StackFault(501, "NotSupported", "A preview does not look at what there is.")
         async with self._database.read() as db:
             row = await found(db, call)
             held = await stacks.resources_of(db, row["id"])
-        return {"resource_changes": (await self._changed(call, row, held)).resources}
+        change = await self._changed(call, row, held)
+        if call.query.flag("show_nested"):
+            try:
+                _, *within = await levels(self._service, {**row, "wanted": change.wanted}, Room())
+            except Refused as error:
+                raise invalid(error) from None
+            for inner, changes in within:
+                place = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
+                for what, several in view.masked(inner, changes).items():
+                    change.resources[what] += [one | place for one in several]
+        return {"resource_changes": change.resources}
 
     async def update(self, call: Call) -> Answer:
         """Accept a change; what was wanted until now is kept, to go back to."""

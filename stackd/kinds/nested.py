@@ -143,9 +143,13 @@ class Nested(Kind):
         await self.inner(task)
         return {SOURCES: None}
 
+    async def plan(self, task: Task) -> None:
+        """What a change decides before `wanted` is asked, into `task.data`. It only reads: a preview asks it, too."""
+
     async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
         """It becomes what its template says now."""
         del changed
+        await self.plan(task)
         wanted = msgspec.to_builtins(self.wanted(task))
         await self._change(task, await self.inner(task), stacks.UPDATE, wanted=wanted)
 
@@ -335,7 +339,7 @@ class ResourceGroup(Nested):
         pause_s = (policy or {}).get("pause_time") or 0
         return msgspec.structs.replace(self._inside(task, template, {}), pause_s=pause_s)
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def plan(self, task: Task) -> None:
         """Those that are to go for good are told by their names, or by what stands for them."""
         if policies := task.properties.get("removal_policies"):
             asked = {str(one) for policy in policies for one in policy.get("resource_list") or ()}
@@ -343,7 +347,6 @@ class ResourceGroup(Nested):
             gone = {row["name"] for row in held if asked & {row["name"], str(_reference(row))}}
             kept = task.properties["removal_policies_mode"] == "append"
             task.data["gone"] = sorted(gone | (before if kept else before & asked))
-        await super().update(task, changed)
 
     async def held(self, task: Task) -> list[Row]:
         """Rows of all in it."""

@@ -73,12 +73,12 @@ class AutoScalingGroup(ResourceGroup):
         """As a group of like resources; the oldest stay longest."""
         return self.size(task), task.properties["resource"], "%index%", set()
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def plan(self, task: Task) -> None:
         """A size that could not be reached is given up."""
         before = task.data.pop("before", None)
         if task.row["status"] == stacks.FAILED and before is not None:
             task.data["size"] = before
-        await super().update(task, changed)
+        await super().plan(task)
 
     async def tell(self, task: Task) -> dict[str, Any]:
         """With its size."""

@@ -229,3 +229,40 @@ def test_a_stack_that_is_to_stay_is_its_users(site: StackSite) -> None:
     assert changed["stack_status"] == "UPDATE_COMPLETE", changed
     assert site.delete(left["stack_name"]) == "DELETE_COMPLETE"
     assert site.stack("GET", "/stacks?show_nested=1").body["stacks"] == []
+
+
+def test_a_preview_looks_into_the_stacks_that_are_changed(site: StackSite) -> None:
+    """Who leaves a group, who comes, and what becomes of all in those that stay; nothing hidden is told."""
+    word = {"get_param": "word"}
+    inner = template_of(kept=for_test(), other=for_test(value=word, update_replace=True))
+    files = {"in.yaml": json.dumps(inner | {"parameters": {"word": {"type": "string"}}})}
+
+    def asked(value: str, **more: Any) -> dict[str, Any]:
+        member = resource("in.yaml", word=word)
+        group = resource("OS::Heat::ResourceGroup", count=2, resource_def=member, **more)
+        declared = {"parameters": {"word": {"type": "string", "hidden": True}}}
+        template = template_of(group=group) | declared
+        return {"template": template, "files": files, "parameters": {"word": value}}
+
+    def held() -> dict[str, str]:
+        listed = site.stack("GET", f"{site.path()}/resources?nested_depth=2").body["resources"]
+        return {one["physical_resource_id"]: one["resource_name"] for one in listed}
+
+    site.make(**asked("first"))
+    before, body = held(), asked("sesame", removal_policies=[{"resource_list": ["0"]}])
+    told = site.stack("PUT", f"{site.path()}/preview?show_nested=True", body).body
+    assert "sesame" not in str(told)
+    changes = told["resource_changes"]
+    assert {
+        what: [(one.get("parent_resource"), one["resource_name"]) for one in several]
+        for what, several in changes.items()
+    } == {
+        "updated": [(None, "group"), ("group", "1")],
+        "added": [("group", "2")],
+        "deleted": [("group", "0")],
+        "replaced": [("1", "other")],
+        "unchanged": [("1", "kept")],
+    }
+    assert site.change(**body)["stack_status"] == "UPDATE_COMPLETE"
+    stays = {one["physical_resource_id"] for one in changes["updated"] + changes["unchanged"]}
+    assert before.keys() & held().keys() == stays
