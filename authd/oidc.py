@@ -9,6 +9,7 @@ asked are those in the operator's `DATA/federation.yaml`, never a URL from a tok
 from __future__ import annotations
 
 import base64
+import logging
 from collections.abc import Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -23,6 +24,8 @@ from core.outside import OutsideClient
 
 if TYPE_CHECKING:
     import jwt  # imported when somebody comes with a token of a provider: most clouds have none
+
+log = logging.getLogger("ringstack.identity")
 
 # Signatures by public key only, by the type of the key: never what a token asks for.
 ALGORITHMS = {
@@ -193,7 +196,13 @@ class OpenIdConnect:
                 timeout_s=FETCH_TIMEOUT_S,
                 size_max=ANSWER_BYTES_MAX,
             )
-        except (Unavailable, ValueError):  # the latter of a token that is no header's value
+        except (
+            Unavailable,
+            ValueError,
+        ) as error:  # the latter of a token that is no header's value
+            # anybody may try to log in, so the reason is for the operator alone
+            reason = error.message if isinstance(error, Unavailable) else "a header cannot be sent"
+            log.warning("asking the identity provider at %s failed: %s", url, reason)
             raise Fault(503, "The identity provider does not answer.") from None
         if reply.status != 200:
             raise Fault(503, f"The identity provider answers {reply.status}.")

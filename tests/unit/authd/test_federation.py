@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from typing import Any
 
 import pytest
@@ -94,6 +95,26 @@ def test_log_in_without_settings_or_token_is_refused(site: IdentitySite) -> None
     headers = {"Authorization": "Bearer a.b.c"}
     assert site.call("POST", path, headers=headers).status == 401
     assert site.demo("GET", f"{BASE}/projects").body["projects"][0]["name"] == "demo"
+
+
+def test_the_log_says_why_a_provider_was_not_heard(
+    site: IdentitySite, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Who tries to log in is told no more than that it was not."""
+    put(site, "identity_providers/deaf", "identity_provider", enabled=True)
+    put(site, "mappings/deaf", "mapping", rules=RULES)
+    put(site, "identity_providers/deaf/protocols/openid", "protocol", mapping_id="deaf")
+    path = f"{BASE}/identity_providers/deaf/protocols/openid/auth"
+    with socket.socket() as deaf:
+        deaf.bind(("127.0.0.1", 0))
+        issuer = f"https://127.0.0.1:{deaf.getsockname()[1]}"
+        settings = f"providers: {{deaf: {{issuer: '{issuer}', client_id: ours}}}}"
+        (site.directory / "federation.yaml").write_text(settings)
+        reply = site.call("POST", path, headers={"Authorization": "Bearer a.b.c"})
+    assert reply.status == 503
+    assert b"refused" not in reply.raw
+    assert issuer in caplog.text
+    assert "Connection refused" in caplog.text
 
 
 def test_oauth_clients_are_application_credentials(site: IdentitySite) -> None:
