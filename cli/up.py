@@ -31,7 +31,7 @@ from core import keyring
 from core.daemon_state import DaemonState
 from core.errors import Conflict, Refused, RingstackError, Unavailable
 from core.installation import Config, Installation, doors_of, identity_url, object_url
-from core.real import RealEnv
+from core.real import RealEnv, make_directory
 from core.trust import AUTHORITY_KEY, ROSTER
 from ring.device import Device
 from ring.place import next_address
@@ -396,6 +396,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
 
     for directory in (installation.run, installation.logs):
         directory.mkdir(exist_ok=True, mode=0o700)
+    make_directory(installation.policy)  # empty, for the operator to write in
     keyring.create(installation.keys, RealEnv())  # before anybody looks for them
     is_member, is_keeper = (
         (installation.identity / name).exists() for name in (ROSTER, AUTHORITY_KEY)
@@ -476,7 +477,9 @@ def panel(installation: Installation, state: str) -> str:
 def own_command(installation: Installation) -> Callable[[str], str]:
     """How this person calls a subcommand for this cloud: by name when it is on the PATH, and with `sudo` what root runs."""
     program = Path(sys.argv[0]).absolute()
-    name = "ringstack" if shutil.which("ringstack") == str(program) else os.path.relpath(program)
+    found = shutil.which("ringstack")  # a link, after `make install`
+    is_on_path = found is not None and Path(found).resolve() == program.resolve()
+    name = "ringstack" if is_on_path else os.path.relpath(program)
     data = (
         ""
         if installation.data == default_data()

@@ -120,6 +120,19 @@ def test_whoever_started_it_with_sudo_is_told_to_stop_it_so(
     assert command("env").startswith("sudo ")
 
 
+def test_advice_names_the_command_as_the_path_has_it(
+    installation: Installation, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Also where that is a link to the program, which has gone on with `sudo` by its own name."""
+    program = tmp_path / "program"
+    program.touch(0o755)
+    (tmp_path / "ringstack").symlink_to(program)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setenv("SUDO_USER", "nobody")
+    monkeypatch.setattr("sys.argv", [str(program)])
+    assert own_command(installation)("nat on").startswith("sudo ringstack nat on")
+
+
 def test_a_disk_that_the_daemons_could_not_write_to_is_refused() -> None:
     """Mounted by root, say, for the cloud of somebody else."""
     check_writable(Path("/usr"))
