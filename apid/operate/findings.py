@@ -151,7 +151,9 @@ def faults_of(agents: list[dict[str, Any]]) -> list[Finding]:
             continue
         name = f"network on {agent['host']}"
         if not agent["alive"]:
-            found.append(Finding(name, False, "has not reported for a while"))
+            ids = " ".join(one["id"] for one in agents if one["host"] == agent["host"])
+            advice = f"start it, or if it has left for good: `openstack network agent delete {ids}`"
+            found.append(Finding(name, False, f"has not reported for a while; {advice}"))
         found += [
             Finding(name, True, f"{key}: {why}", note=True) for key, why in sorted(faults.items())
         ]

@@ -12,7 +12,12 @@ from objectd import wire
 
 
 def agent(host: str, *, alive: bool = True, **settings: Any) -> dict[str, Any]:
-    return {"host": host, "alive": alive, "configurations": settings}
+    return {
+        "id": f"{host}-{next(iter(settings))}",
+        "host": host,
+        "alive": alive,
+        "configurations": settings,
+    }
 
 
 def test_faults_are_told_once_for_each_host() -> None:
@@ -23,6 +28,7 @@ def test_faults_are_told_once_for_each_host() -> None:
             agent("one", agent_mode="legacy"),
             agent("two", faults={"port-id": "no such MTU"}),
             agent("three", alive=False, faults={}),
+            agent("three", alive=False, agent_mode="legacy"),
         ]
     )
     assert [(one.name, one.good, one.note) for one in found] == [
@@ -31,6 +37,7 @@ def test_faults_are_told_once_for_each_host() -> None:
         ("network on three", False, False),
     ]
     assert found[1].text == "port-id: no such MTU"
+    assert "`openstack network agent delete three-faults three-agent_mode`" in found[2].text
 
 
 def test_a_device_that_takes_nothing_or_learns_again_is_told_apart() -> None:
