@@ -4,10 +4,13 @@ from __future__ import annotations
 
 import json
 import logging
+import multiprocessing
 import os
+import signal
 import sys
 import time
-from collections.abc import Iterator
+from collections import deque
+from collections.abc import Generator
 from concurrent.futures import ProcessPoolExecutor
 
 import click
@@ -115,8 +118,15 @@ def quietly(seed: int, broken: frozenset[str]) -> Outcome:
     return run_seed(seed, broken=broken)
 
 
-def outcomes(first: int, count: int, broken: frozenset[str]) -> Iterator[Outcome]:
-    """Outcomes in the order of their seeds."""
-    with ProcessPoolExecutor(os.cpu_count()) as pool:
-        numbers = range(first, first + count)
-        yield from pool.map(quietly, numbers, [broken] * count, chunksize=4)
+def outcomes(first: int, count: int, broken: frozenset[str]) -> Generator[Outcome, None, None]:
+    """Outcomes in the order of their seeds. Ctrl-C is this process's alone, which ends the others in the middle of theirs."""
+    deaf = (signal.SIGINT, signal.SIG_IGN)
+    with ProcessPoolExecutor(os.cpu_count(), initializer=signal.signal, initargs=deaf) as pool:
+        try:
+            due = deque(pool.submit(quietly, seed, broken) for seed in range(first, first + count))
+            while due:
+                yield due.popleft().result()
+        except BaseException:
+            for worker in multiprocessing.active_children():
+                worker.kill()  # it has inherited a handler for SIGTERM
+            raise
