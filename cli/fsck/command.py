@@ -146,4 +146,5 @@ def _show(report: Report, seconds: float) -> None:
             f"{looked['registers']:,} registers, {looked['records']:,} records of "
             f"{looked['blobs']:,} blobs in {looked['pieces']:,} pieces{read}, {seconds:.1f} s"
         )
-    click.echo("clean" if report.clean else f"{sum(report.counts.values()):,} findings")
+    count = sum(report.counts.values())
+    click.echo("clean" if report.clean else f"{count:,} finding" + "s" * (count != 1))

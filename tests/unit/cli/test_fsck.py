@@ -276,6 +276,8 @@ def test_damage_of_a_log_and_of_counts_is_found_offline(tmp_path: Path) -> None:
         code, report = told(data, *options)
         assert code == 1
         assert kind in report["counts"]
+        said = CliRunner().invoke(fsck, ["--data", str(data), *options]).stdout
+        assert said.endswith(" finding\n") == (len(report["findings"]) == 1)
         path.write_bytes(whole)
         assert told(data, *options)[0] == 0
 
