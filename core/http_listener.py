@@ -33,6 +33,8 @@ log = logging.getLogger("ringstack.http")
 # A parser keeps an unfinished header line or trailer to itself; this is how much of it we let come.
 BARREN_BYTES_MAX = limits.URL_BYTES_MAX + limits.HEADER_BYTES_MAX + 512 * limits.KIB
 NOT_ASCII = re.compile(rb"[\x80-\xff]")
+REQUEST_LINE = re.compile(rb"[A-Z]+ (/|http)")
+LENGTH_DIGITS_MAX = 64  # llhttp takes any number of zeros before a length, and `int` does not
 REASONS = {status.value: status.phrase for status in HTTPStatus}
 SWEEP_S = 1.0
 BODYLESS = frozenset({204, 304})
@@ -306,7 +308,7 @@ def fault_of_framing(request: Request) -> tuple[int, str] | None:
     if b"host" not in headers and request.version != "1.0":
         return 400, "the Host header is missing"
     if encoding is None:
-        is_number = length is None or length.isdigit()
+        is_number = length is None or (length.isdigit() and len(length) <= LENGTH_DIGITS_MAX)
         return None if is_number else (400, "Content-Length is not a number")
     if length is not None or request.version == "1.0":
         return 400, "Transfer-Encoding goes neither with Content-Length nor with HTTP/1.0"
@@ -343,6 +345,6 @@ def ascii_request_line(data: bytes) -> bytes:
     """Percent-encode bytes outside ASCII in the first line: some clients send their targets raw."""
     end = data.find(b"\n")
     line = data if end < 0 else data[:end]
-    if line.isascii():
+    if line.isascii() or not REQUEST_LINE.match(line):
         return data
     return NOT_ASCII.sub(lambda found: b"%%%02X" % found[0][0], line) + data[len(line) :]

@@ -6,11 +6,15 @@ A client that says nothing, not even that it is there, is let go after a minute.
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator, Awaitable, Callable
 
 from aiohttp import WSMsgType, web
 
 from core.http_message import Request, Response
+
+# It warns of each subprotocol that it does not know, in the words of whoever offers it.
+logging.getLogger("aiohttp.websocket").setLevel(logging.ERROR)
 
 MESSAGE_BYTES_MAX = 1 << 20
 PING_S = 40.0  # of silence; the answer may take half as long
@@ -62,7 +66,11 @@ class Joining(Response):
             max_msg_size=MESSAGE_BYTES_MAX,
         )
         socket.headers.extend([*self.headers, ("Server", "Ringstack")])
-        if asked.method != "GET" or not socket.can_prepare(asked):
+        try:
+            is_handshake = asked.method == "GET" and bool(socket.can_prepare(asked))
+        except ValueError:  # of bytes outside ASCII
+            is_handshake = False
+        if not is_handshake:
             refusal = web.Response(status=400, text="this is no handshake of a WebSocket\n")
             refusal.force_close()
             return refusal

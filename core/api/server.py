@@ -12,7 +12,8 @@ import logging
 from collections.abc import AsyncIterator
 
 from aiohttp import StreamReader, web
-from aiohttp.http import HttpProcessingError
+from aiohttp.abc import AbstractStreamWriter
+from aiohttp.http import HttpProcessingError, RawRequestMessage
 
 from core import limits
 from core.http_listener import (
@@ -35,7 +36,6 @@ log = logging.getLogger("ringstack.api_server")
 log.addFilter(lambda record: not isinstance((record.exc_info or (0, 0))[1], HttpProcessingError))
 
 READ_BYTES = 64 * limits.KIB  # aiohttp reads on until twice as much of a body waits
-HANDOVER_TURNS = 8  # of the loop: aiohttp needs two from a head's last byte to its handler
 
 
 class ApiServer(Listener):
@@ -52,6 +52,7 @@ class ApiConnection(Connection):
         super().__init__(server)
         self._protocol = web.Server(
             self._serve,
+            request_factory=self._next,
             logger=log,
             access_log=None,
             tcp_keepalive=False,
@@ -62,7 +63,9 @@ class ApiConnection(Connection):
             max_field_size=limits.HEADER_BYTES_MAX,
             max_headers=limits.HEADER_COUNT_MAX,
         )()
-        self._content: StreamReader | None = None  # of the last request that was begun
+        self._content: StreamReader | None = None  # of the last request that aiohttp took up
+        self._turns: asyncio.Task[None] | None = None  # aiohttp's, from one request to the next
+        self._handing_over = False  # that request has not reached `_serve` yet
         self._waiting = False  # a handler waits for more of it
         self._fed_at = 0.0  # loop time since when none waits: that time is not the client's
         self._continue_wanted = False
@@ -77,7 +80,8 @@ class ApiConnection(Connection):
         if not self._protocol.connected:  # only now it is known whether there is TLS below
             self._protocol.connection_made(self._transport)
         content = self._content
-        if self._between and not self.busy and (content is None or content.is_eof()):
+        all_came = (content is None or content.is_eof()) and not self._queued
+        if self._between and all_came and not self.busy:
             self._between = False
             self._arm(limits.HEADER_TIMEOUT_S)
             data = ascii_request_line(data)
@@ -97,22 +101,18 @@ class ApiConnection(Connection):
         """Half-close: a complete request is still answered, also one that aiohttp has not handed over yet."""
         self._ended = True
         self._pass_body()
-        self._close_unless_asked(HANDOVER_TURNS)
-        return not self._switched
-
-    def _close_unless_asked(self, turns: int) -> None:
-        if self.busy or self._closing:
-            return
-        if turns and not self._between:
-            self._loop.call_soon(self._close_unless_asked, turns - 1)
-        else:
+        if self._asks_no_more and not self.busy:
             self.close()
+        return not self._switched
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Tell aiohttp, after the body has got what came of it."""
         self._lost = self._waiting = True
         self._pass_body()
         self._protocol.connection_lost(exc)
+        turns, self._turns = self._turns, None
+        if turns is not None and not self.busy:
+            turns.cancel()  # or it waits on for the rest of a refused body, and nobody counts it
         super().connection_lost(exc)
 
     def pause_writing(self) -> None:
@@ -148,19 +148,19 @@ class ApiConnection(Connection):
             return
         body, content = self._at_work.body, self._content
         try:
-            data = content.read_nowait()
+            # to take some makes the parser go on with what it has put aside
+            while data := content.read_nowait():
+                self._waiting, self._fed_at = False, self._loop.time()
+                body.feed(data)
         except (web.RequestPayloadError, HttpProcessingError, ConnectionError) as error:
             body.fail(f"the body is broken: {error}")
             return
         self._body_bytes = content.total_bytes
-        if data:
-            self._waiting, self._fed_at = False, self._loop.time()
-            body.feed(data)
         if content.at_eof():
             body.finish()
-        elif self._protocol._messages:  # noqa: SLF001 - its error waits there, and the body is not told
+        elif self._queued:  # as an error, of which the body is not told
             body.fail("the framing of the body is broken")
-        elif self._lost or (self._ended and not data):
+        elif self._lost or self._ended:
             body.fail("the body ended early")
 
     def _awaited_body(self) -> Body | None:
@@ -171,13 +171,33 @@ class ApiConnection(Connection):
 
     # -- handling ------------------------------------------------------------------------------
 
+    @property
+    def _queued(self) -> bool:
+        """Aiohttp has parsed more than it has taken up."""
+        return bool(self._protocol._messages)  # noqa: SLF001 - nothing public tells
+
+    def _next(
+        self,
+        message: RawRequestMessage,
+        content: StreamReader,
+        protocol: web.RequestHandler,
+        writer: AbstractStreamWriter,
+        task: asyncio.Task[None],
+    ) -> web.BaseRequest:
+        """Aiohttp takes up a request, some turns before `_serve` gets it. The host of a target is dropped: to decode it can raise."""
+        self._content, self._turns, self._handing_over = content, task, True
+        if message.url.absolute:
+            message = message._replace(url=message.url.relative())
+        return web.BaseRequest(message, content, protocol, writer, task, self._loop)
+
     async def _serve(self, asked: web.BaseRequest) -> web.StreamResponse:
         """Answer whole, so that the connection is busy until all is written; aiohttp finds nothing left to do."""
-        request = self._begin(asked)
         answer = web.StreamResponse(status=500)  # never sent: the connection is cut then
+        self._handing_over = False
+        if self._closing:
+            return answer
+        request = self._begin(asked)
         try:
-            if self._lost:
-                return answer
             fault = fault_of_framing(request) or _fault_of_size(asked)
             if fault is None:
                 response = await self._handler()(request)
@@ -196,7 +216,7 @@ class ApiConnection(Connection):
         finally:
             self._rest()
         self._between = True
-        if self._ended and not self._closing:
+        if self._asks_no_more and not self._closing:
             self.close()
         elif not self._closing:
             self._arm(limits.IDLE_TIMEOUT_S if answer.keep_alive else limits.BODY_TIMEOUT_S)
@@ -211,12 +231,14 @@ class ApiConnection(Connection):
         path, _, query = target.partition("?")
         request = Request(asked.method, path if path.startswith("/") else "/", query, headers)
         request.version = "{}.{}".format(*asked.version)
-        # aiohttp forgets what came together with an offer that it does not know, so nothing may follow one
-        request.keep_alive = asked.keep_alive and b"upgrade" not in headers
-        self._introduce(request)
         chunked = b"transfer-encoding" in headers
-        request.body = Body(self, None if chunked else asked.content_length or 0)
-        content = self._content = asked.content
+        # Nothing may follow an offer: aiohttp forgets what came with one that it does not know. Nor chunks: it makes their last
+        # trailer a header of the next request, which behind a proxy is somebody else's.
+        request.keep_alive = asked.keep_alive and b"upgrade" not in headers and not chunked
+        self._introduce(request)
+        is_sized = not chunked and fault_of_framing(request) is None
+        request.body = Body(self, asked.content_length or 0 if is_sized else None)
+        content = asked.content
         if content.at_eof():
             request.body.finish()
         expects = headers.get(b"expect", b"").lower() == b"100-continue"
@@ -258,11 +280,20 @@ class ApiConnection(Connection):
         finally:
             await close_body(body)
         await answer.write_eof()
+        await (
+            asked.writer.drain()
+        )  # aiohttp does not after a short stream, of which any number may be asked for
         return answer
+
+    @property
+    def _asks_no_more(self) -> bool:
+        """The client has ended, and no request of it waits for its turn."""
+        follows = self._queued and (self._content is None or self._content.is_eof())
+        return self._ended and not follows and not self._handing_over
 
     def _is_last(self, asked: web.BaseRequest, request: Request) -> bool:
         """The connection ends with this answer: somebody says so, or more of the body is left than is worth swallowing."""
-        if self._ended or self._server.draining or not request.keep_alive:
+        if self._asks_no_more or self._server.draining or not request.keep_alive:
             return True
         is_large = (request.body.length or 0) > limits.BODY_DRAIN_BYTES_MAX
         return not asked.content.is_eof() and (self._continue_wanted or is_large)

@@ -687,3 +687,137 @@ def test_a_compressed_body_is_handed_over_as_it_came(caplog):
 def test_a_tunnel_is_refused():
     [(status, headers, _)] = run(talk(echo, b"CONNECT other:443 HTTP/1.1\r\nHost: h\r\n\r\n"))
     assert (status, headers["connection"]) == (405, "close")
+
+
+def test_a_trailer_is_no_header_of_the_next_request():
+    """Behind a proxy that one is somebody else's."""
+    seen = []
+
+    async def handler(request: Request) -> Response:
+        await request.body.read_all(10)
+        seen.extend(request.headers)
+        return Response(200)
+
+    async def work():
+        async with serving(handler) as connect:
+            reader, writer = await connect()
+            writer.write(head("PUT", "/", "Transfer-Encoding: chunked"))
+            writer.write(b"1\r\na\r\n0\r\nX-Forwarded-For: 192.0.2.1\r\n\r\n")
+            if (await read_answer(reader))[1].get("connection") != "close":
+                writer.write(head())
+                await read_answer(reader)
+
+    run(work())
+    assert set(seen) == {b"host", b"transfer-encoding"}
+
+
+@pytest.mark.parametrize("turns", range(6))
+@pytest.mark.parametrize(
+    ("begun", "rest"),
+    [
+        (head("PUT", "/b", "Content-Length: 7", "X: é"), "GET /é".encode()),
+        (head("PUT", "/b", "Content-Length: 7", "X: ")[:-4], "é\r\n\r\nGET /é".encode()),
+    ],
+    ids=["body", "header"],
+)
+def test_what_comes_between_two_answers_is_not_taken_for_a_target(begun, rest, turns):
+    async def work():
+        async def later():
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            writer.write(rest)
+
+        async def handler(request: Request) -> Response:
+            if request.path == "/a":
+                sending.append(asyncio.create_task(later()))
+                return Response(200)
+            return Response(200, [], request.headers[b"x"] + await request.body.read_all(10))
+
+        sending = []
+        async with serving(handler) as connect:
+            reader, writer = await connect()
+            writer.write(head("GET", "/a") + begun)
+            await read_answer(reader)
+            return (await read_answer(reader))[2]
+
+    assert run(work()) == "éGET /é".encode()
+
+
+def test_a_large_body_in_chunks_is_whole_though_a_request_follows():
+    chunks = (b"2710\r\n" + bytes(10_000) + b"\r\n") * 16 + b"0\r\n\r\n"
+
+    async def work():
+        async with serving(echo) as connect:
+            reader, writer = await connect()
+            writer.write(head())
+            await read_answer(reader)
+            (connection,) = connect.server.connections  # in one piece, which no socket promises
+            connection.data_received(
+                head("PUT", "/", "Transfer-Encoding: chunked") + chunks + head()
+            )
+            return (await read_answer(reader))[2]
+
+    assert run(work()) == b"PUT /? " + bytes(160_000)
+
+
+def test_all_that_was_asked_before_half_a_close_is_answered():
+    async def work():
+        async with serving(echo) as connect:
+            reader, writer = await connect()
+            writer.write(head() * 5)
+            writer.write_eof()
+            return await reader.read()
+
+    assert run(work()).count(b" 200 OK") == 5
+
+
+def test_short_streams_that_nobody_reads_do_not_pile_up():
+    async def piece():
+        yield bytes(60_000)
+
+    async def handler(_: Request) -> Response:
+        return Response(200, [], piece(), length=60_000)
+
+    async def work():
+        async with serving(handler) as connect:
+            _, writer = await connect()
+            writer.transport.pause_reading()
+            writer.write(head() * 500)
+            for _ in range(5000):
+                await asyncio.sleep(0)
+            (connection,) = connect.server.connections
+            return connection._transport.get_write_buffer_size()
+
+    assert 0 < run(work()) < 2 << 20
+
+
+def test_who_goes_after_a_refusal_leaves_no_task():
+    async def handler(_: Request) -> Response:
+        return Response(401)
+
+    async def work():
+        async with serving(handler) as connect:
+            before = asyncio.all_tasks()
+            reader, writer = await connect()
+            writer.write(head("PUT", "/", "Content-Length: 5"))
+            await read_answer(reader)
+            writer.close()
+            for _ in range(100):
+                await asyncio.sleep(0)
+            return asyncio.all_tasks() - before
+
+    assert run(work()) == set()
+
+
+@pytest.mark.parametrize(
+    ("message", "status"),
+    [
+        (head("GET", "http://xn--a/x"), 200),
+        (head("CONNECT", "xn--a:1"), 405),
+        (head("PUT", "/", f"Content-Length: {1:05000}") + b"a", 400),
+    ],
+    ids=["host", "tunnel", "length"],
+)
+def test_what_python_cannot_decode_is_answered_and_not_logged(message, status, caplog):
+    assert run(talk(echo, message))[0][0] == status
+    assert not caplog.records

@@ -108,6 +108,28 @@ def test_a_handshake_that_is_none_is_refused() -> None:
     on_server(echo, work)
 
 
+@pytest.mark.parametrize(
+    ("key", "version", "status"),
+    [("A" * 22 + "==", "13", b"101"), ("\xff", "13", b"400"), ("A" * 22 + "==", "\xff", b"400")],
+)
+def test_a_stranger_writes_nothing_into_the_log(
+    key: str, version: str, status: bytes, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def work(at: str) -> None:
+        host, _, port = at.partition(":")
+        reader, writer = await asyncio.open_connection(host, int(port))
+        writer.write(
+            f"GET / HTTP/1.1\r\nHost: {at}\r\nUpgrade: websocket\r\nConnection: Upgrade\r\n"
+            f"Sec-WebSocket-Key: {key}\r\nSec-WebSocket-Version: {version}\r\n"
+            "Sec-WebSocket-Protocol: words\r\n\r\n".encode("latin-1")
+        )
+        assert (await reader.readline())[9:12] == status
+        writer.close()
+
+    on_server(echo, work)
+    assert not caplog.records
+
+
 def test_a_client_that_stops_reading_and_goes_leaves_nothing() -> None:
     """What still waited for it is given up with it."""
     ended = asyncio.Event()
