@@ -47,7 +47,7 @@ class Place(NamedTuple):
 
 def place(url: str) -> Place:
     """Take a URL apart. Raises Refused("BadUrl")."""
-    if len(url) > URL_CHARS_MAX or not url.isascii() or any(ord(char) <= 32 for char in url):
+    if len(url) > URL_CHARS_MAX or not all("!" <= char <= "~" for char in url):
         raise refused("the URL is too long, or holds characters that must be escaped")
     try:
         parts = urlsplit(url)

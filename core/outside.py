@@ -28,6 +28,7 @@ CONNECT_TIMEOUT_S = 10.0
 IDLE_TIMEOUT_S = 30.0
 CHUNK_BYTES = 256 << 10
 HEADER_BYTES_MAX = 16 << 10
+LENGTH_DIGITS_MAX = 18
 HEADERS = {"User-Agent": "ringstack", "Accept-Encoding": "identity"}
 
 
@@ -39,7 +40,10 @@ async def _asked(
     import aiohttp
     import yarl
 
+    from core.outside_connector import Connector
+
     session = aiohttp.ClientSession(
+        connector=Connector(),
         headers=HEADERS,
         skip_auto_headers=["Content-Type"],
         cookie_jar=aiohttp.DummyCookieJar(),
@@ -55,13 +59,21 @@ async def _asked(
                 method, target, headers=headers, data=body, allow_redirects=False, **options
             )
         async with answer:
+            encoding = answer.headers.get("Transfer-Encoding", "chunked").lower()
+            length = answer.headers.get("Content-Length", "")
+            if encoding != "chunked" or len(length) > LENGTH_DIGITS_MAX:
+                raise Unavailable("BadAnswer", "the server does not tell where its answer ends")
             yield answer
 
 
 async def chunks_of(answer: ClientResponse) -> AsyncIterator[bytes]:
     """The body of an answer. Raises Unavailable, also when it ends early."""
     with _as_unavailable():
-        async for chunk in answer.content.iter_any():
+        while True:
+            async with asyncio.timeout(IDLE_TIMEOUT_S):  # framing alone does not count
+                chunk = await answer.content.readany()
+            if not chunk:
+                return
             yield chunk
 
 
@@ -77,7 +89,7 @@ def _as_unavailable() -> Iterator[None]:
         raise Unavailable("NoConnection", f"the server cannot be reached: {reason}") from None
     except aiohttp.ClientPayloadError:
         raise Unavailable("Truncated", "the server ended the connection too early") from None
-    except aiohttp.ClientConnectionError:
+    except (aiohttp.ClientConnectionError, TimeoutError):
         raise Unavailable("BadAnswer", "the server fell silent, or ended the connection") from None
     except (aiohttp.ClientError, aiohttp.http.HttpProcessingError):
         raise Unavailable("BadAnswer", "the server speaks no HTTP") from None
@@ -86,7 +98,8 @@ def _as_unavailable() -> Iterator[None]:
 def _proxy_for(url: str) -> str | None:
     """By `https_proxy` and its kin. aiohttp would look there too, but then also in `.netrc`."""
     parts = urlsplit(url)
-    return None if proxy_bypass(parts.netloc) else getproxies().get(parts.scheme)
+    proxy = None if proxy_bypass(parts.netloc) else getproxies().get(parts.scheme)
+    return proxy if proxy is None or "://" in proxy else f"http://{proxy}"
 
 
 class OutsideClient:
@@ -107,6 +120,7 @@ class OutsideClient:
     ) -> Reply:
         """One request, whose answer has at most `size_max` bytes. Raises Unavailable."""
         url, found = self._base + path, bytearray()
+        headers = {"Host": urlsplit(url).netloc.rpartition("@")[2], **headers}  # as it is signed
         proxy = _proxy_for(url) if self._by_proxy else None
         try:
             async with (
@@ -144,7 +158,9 @@ class Outside:
                 url = f"{where.scheme}://{where._replace(host=address).authority}{where.target}"
                 try:
                     asked = _asked(method, url, headers, body, server_hostname=name)
-                    answer = await stack.enter_async_context(asked)
+                    with _as_unavailable():  # a head may come byte by byte, or after endless others
+                        async with asyncio.timeout(CONNECT_TIMEOUT_S + IDLE_TIMEOUT_S):
+                            answer = await stack.enter_async_context(asked)
                     break
                 except Unavailable as error:
                     if address == last or error.code != "NoConnection":

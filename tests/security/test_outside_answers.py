@@ -1,0 +1,163 @@
+"""What a server outside can do to who asks it: nothing that is cut looks whole, nothing lasts for ever, and every failure is ours."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import ipaddress
+import itertools
+import socket
+import ssl
+import struct
+from collections.abc import AsyncIterator, Iterable
+from pathlib import Path
+
+import pytest
+import uvloop
+
+from core import outside
+from core.download import Fetcher
+from core.errors import Refused, Unavailable
+from core.http import HttpServer, Request, Response
+from core.outside import Outside, OutsideClient
+from tests.unit.core.test_https import make
+
+OK = b"HTTP/1.1 200 OK\r\n"
+CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n"
+FETCHER = Fetcher(Outside([ipaddress.ip_network("127.0.0.0/8")], []))
+
+
+async def turns(count: int = 20) -> None:
+    for _ in range(count):
+        await asyncio.sleep(0)
+
+
+@contextlib.asynccontextmanager
+async def saying(
+    pieces: Iterable[bytes], *, reset: bool = False, tls: ssl.SSLContext | None = None
+) -> AsyncIterator[str]:
+    """Host and port of a server that says this, and ends."""
+
+    async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.closing(writer):
+            await reader.readuntil(b"\r\n\r\n")
+            for piece in itertools.takewhile(lambda _: not writer.is_closing(), pieces):
+                writer.write(piece)
+                await turns()
+            if reset:
+                own = writer.get_extra_info("socket")
+                own.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+            if tls:  # as servers do that don't wait for the client's last word
+                writer.transport.abort()
+
+    async with (
+        await asyncio.start_server(answer, "127.0.0.1", 0, ssl=tls) as server,
+        asyncio.timeout(5),
+    ):
+        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+
+
+async def fetched(pieces: Iterable[bytes], *, reset: bool = False, late: bool = False) -> bytes:
+    async with saying(pieces, reset=reset) as host, FETCHER.open(f"http://{host}/") as download:
+        await turns(200 if late else 0)
+        return b"".join([chunk async for chunk in download.chunks])
+
+
+@pytest.fixture
+def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(outside, "IDLE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(outside, "CONNECT_TIMEOUT_S", 0.2)
+
+
+@pytest.mark.parametrize("late", [False, True])
+def test_a_close_ends_a_body_without_a_length_and_a_reset_does_not(late: bool) -> None:
+    assert uvloop.run(fetched([OK + b"\r\nabc", b"d"], late=late)) == b"abcd"
+    with pytest.raises(Unavailable, match="too early"):
+        uvloop.run(fetched([OK + b"\r\nabc", b"d"], reset=True, late=late))
+
+
+@pytest.mark.parametrize(
+    "line",
+    [b"Content-Length: %d" % (2**64 - 1), b"Content-Length: %05000d" % 3, b"Transfer-Encoding: x"],
+    ids=["largest", "zeros", "encoding"],
+)
+def test_an_end_that_cannot_be_told_is_refused(line: bytes) -> None:
+    with pytest.raises(Unavailable):
+        uvloop.run(fetched([OK + line + b"\r\n\r\nabc"]))
+
+
+@pytest.mark.parametrize("late", [False, True])
+def test_a_bad_chunk_ends_a_download(late: bool) -> None:
+    with pytest.raises(Unavailable):
+        uvloop.run(fetched([CHUNKED, b"zz\r\n"], late=late))
+
+
+@pytest.mark.usefixtures("impatient")
+@pytest.mark.parametrize(
+    ("first", "again"),
+    [(CHUNKED + b"1;", b"a"), (b"", b"HTTP/1.1 102 Processing\r\n\r\n")],
+    ids=["extension", "heads"],
+)
+def test_who_talks_and_says_nothing_is_left(first: bytes, again: bytes) -> None:
+    with pytest.raises(Unavailable):
+        uvloop.run(fetched(itertools.chain([first], itertools.repeat(again))))
+
+
+@pytest.mark.parametrize("chunked", [False, True])
+def test_a_slow_reader_gets_all_that_came_before_tls_ended(tmp_path: Path, chunked: bool) -> None:
+    certificate, key = make(tmp_path, "127.0.0.1")
+    ours, theirs = (
+        ssl.create_default_context(cafile=certificate),
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER),
+    )
+    theirs.load_cert_chain(certificate, key)
+    pieces = [OK + b"\r\n", *[bytes(50_000)] * 13]  # a little more than aiohttp holds
+    if chunked:
+        head = OK + b"Transfer-Encoding: chunked\r\n\r\n"
+        pieces = [head, *[(b"1388\r\n" + bytes(5000) + b"\r\n") * 10] * 13, b"0\r\n\r\n"]
+
+    async def work() -> int:
+        async with (
+            saying(pieces, tls=theirs) as host,
+            outside._asked("GET", f"https://{host}/", {}, None, ssl=ours) as answer,
+        ):
+            await turns(1000)
+            return sum([len(chunk) async for chunk in outside.chunks_of(answer)])
+
+    assert uvloop.run(work()) == 650_000
+
+
+def test_a_url_with_a_control_character_is_refused() -> None:
+    async def work() -> None:
+        async with saying([OK + b"\r\n"]) as host, FETCHER.open(f"http://{host}/\x7f"):
+            pass
+
+    with pytest.raises(Refused):
+        uvloop.run(work())
+
+
+def test_the_host_is_told_as_it_was_written_and_signed() -> None:
+    """aiohttp would write the port anew, and leave out 80 and 443."""
+
+    async def tell(request: Request) -> Response:
+        return Response(200, [], request.headers[b"host"])
+
+    async def work() -> None:
+        server = HttpServer(tell)
+        host = f"127.0.0.1:0{await server.listen('127.0.0.1', 0)}"
+        reply = await OutsideClient(f"http://{host}").call("GET", "/", headers={})
+        await server.stop(0)
+        assert reply.body == host.encode()
+
+    uvloop.run(work())
+
+
+def test_a_proxy_may_be_named_without_a_scheme(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def work() -> bytes:
+        async with saying([OK + b"Content-Length: 2\r\n\r\nok"]) as host:
+            monkeypatch.setenv("http_proxy", host)
+            monkeypatch.setenv("no_proxy", "")
+            client = OutsideClient("http://provider.invalid", by_proxy=True)
+            return (await client.call("GET", "/", headers={})).body
+
+    assert uvloop.run(work()) == b"ok"
