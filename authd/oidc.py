@@ -25,7 +25,7 @@ from core.outside import OutsideClient
 if TYPE_CHECKING:
     import jwt  # imported when somebody comes with a token of a provider: most clouds have none
 
-log = logging.getLogger("ringstack.identity")
+log = logging.getLogger("ringstack.authd")
 
 # Signatures by public key only, by the type of the key: never what a token asks for.
 ALGORITHMS = {
