@@ -29,6 +29,7 @@ DELETED_AT_ONCE = 1000  # so that the object store answers in time
 NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")  # what every S3 client takes
 COUNTED_MAX = 1000
 DOWNLOAD_S = 900
+PARTS_S = 86_400  # what is signed for one upload in parts is worth nothing once that has ended
 LIVES_S = {"an hour": 3600, "a day": 86_400, "a week": 604_800}
 SIGNED_MAX = 100
 STEPS = frozenset(  # of uploads: method and names in the query
@@ -374,7 +375,7 @@ async def sign(visit: Visit) -> Response:
             visit.object_site,
             path_of(bucket, one.name),
             query=one.query | {FOR_ORIGIN: visit.request.site},
-            life_s=DOWNLOAD_S,
+            life_s=PARTS_S if "uploadId" in one.query else DOWNLOAD_S,
             now_us=visit.site.env.wall_us(),
         )
         for one in wanted

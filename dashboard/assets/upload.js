@@ -11,7 +11,7 @@ let workers = 0, stopped = false, done = 0, failed = 0, known = 0, sent = 0, wan
 const pause = (seconds) => new Promise((resolve) => { setTimeout(resolve, seconds * 1000); });
 const start = (file, count) => file.slice(0, count).arrayBuffer().catch(() => { throw new Error("the file has changed or cannot be read"); });
 
-// -- requests: signed just before they are made, so that none is too old
+// -- requests: signed just before they are made, or ahead and again when that is refused
 
 let asked = [];
 const sign = (method, name, query = {}) => new Promise((resolve, reject) => {
@@ -52,8 +52,9 @@ const once = (url, method, body, type, moved) => new Promise((resolve, reject) =
 });
 const ask = async (method, name, query, { body = null, type = "", moved, url = "" } = {}) => {
   for (let tried = 1; ; tried += 1) {
-    try { return await once((tried === 1 && url) || await sign(method, name, query), method, body, type, moved); } catch (error) {
+    try { return await once(url || await sign(method, name, query), method, body, type, moved); } catch (error) {
       moved?.(0);
+      if (url && error.status === 403) return ask(method, name, query, { body, type, moved });
       if (error.status === 0 && !stopped) { // browsers tell no reason
         if (body instanceof Blob) await start(body, 1);
         unreached.hidden = false;
@@ -114,20 +115,23 @@ const store = async (one, moved) => {
   const tell = () => moved([...bytes.values()].reduce((sum, one) => sum + one, 0));
   tell();
   const left = numbers.filter((number) => !there.has(number));
+  // All that is left of it is signed now, so that it needs no log-in any more.
+  const early = (method, query) => sign(method, name, { ...query, uploadId: id }).catch(() => "");
+  const urls = new Map(left.map((number) => [number, early("PUT", { partNumber: String(number) })])), toEnd = early("POST"), toCancel = early("DELETE");
   const next = async () => {
     while (left.length && !stopped) {
       const number = left.shift();
       const body = file.slice((number - 1) * step, number * step);
-      const answer = await ask("PUT", name, { partNumber: String(number), uploadId: id }, { body, moved: (count) => { bytes.set(number, count); tell(); } })
+      const answer = await ask("PUT", name, { partNumber: String(number), uploadId: id }, { body, url: await urls.get(number), moved: (count) => { bytes.set(number, count); tell(); } })
         .catch((error) => { left.length = 0; throw error; });
       there.set(number, answer.getResponseHeader("ETag"));
     }
   };
   const ends = await Promise.allSettled(Array.from({ length: AT_ONCE }, next));
-  if (stopped) { await once(await sign("DELETE", name, { uploadId: id }), "DELETE"); kept.removeItem(memory); throw new Error("cancelled"); }
+  if (stopped) { await ask("DELETE", name, { uploadId: id }, { url: await toCancel }); kept.removeItem(memory); throw new Error("cancelled"); }
   for (const end of ends) if (end.status === "rejected") throw end.reason;
   const parts = numbers.map((number) => `<Part><PartNumber>${number}</PartNumber><ETag>${there.get(number)}</ETag></Part>`).join("");
-  const answer = await ask("POST", name, { uploadId: id }, { body: `<CompleteMultipartUpload>${parts}</CompleteMultipartUpload>`, type: "application/xml" });
+  const answer = await ask("POST", name, { uploadId: id }, { body: `<CompleteMultipartUpload>${parts}</CompleteMultipartUpload>`, type: "application/xml", url: await toEnd });
   if (!answer.responseXML?.querySelector("CompleteMultipartUploadResult")) throw new Error("the object store did not finish it");
   kept.removeItem(memory);
   remember(one, answer.responseXML.querySelector("ETag").textContent);
@@ -211,6 +215,7 @@ addEventListener("drop", async (event) => {
 work.textContent = ofTab.getItem("uploaded") ?? "";
 ofTab.removeItem("uploaded");
 tray.querySelector("[data-stop]").addEventListener("click", () => { stopped = true; for (const one of files.splice(0)) { known -= 1; wanted -= one.file.size; } for (const one of going) one.abort(); sum(); });
-// To a browser a download begins as the way to another page, at which Firefox ends all requests of this one.
-addEventListener("click", (event) => { if (event.target.matches(".get a")) event.target.target = workers ? "_blank" : ""; });
+// Uploads end with their page, so other pages open in another tab meanwhile. So do downloads, at which Firefox ends all requests as well.
+const ways = document.querySelectorAll("a:not([target], [href^='#']), form[role=search]");
+for (const way of ways) way.addEventListener(way.href ? "click" : "submit", () => { way.target = workers ? "_blank" : ""; });
 addEventListener("beforeunload", (event) => { if (workers) event.preventDefault(); });

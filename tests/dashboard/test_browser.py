@@ -296,6 +296,61 @@ def test_a_form_does_nothing_in_another_project_than_its_own(page: Any) -> None:
     assert other.get_by_role("link", name="astray").count() == 0
 
 
+@pytest.mark.parametrize("end", ["stored", "cancelled"])
+def test_a_large_file_that_has_begun_needs_no_log_in(
+    page: Any, cloud: RunningCloud, tmp_path: Path, end: str
+) -> None:
+    """Nobody may be there after an hour: more parts than go at once, one of them tried twice, and the end."""
+    make_bucket(page, f"alone-{end}")
+    (tmp_path / "large").write_bytes(bytes(81 << 20))
+    held: list[Any] = []
+
+    def cut(route: Any) -> None:
+        assert "X-Amz-Expires=86400" in route.request.url
+        page.context.clear_cookies()
+        route.abort()
+
+    page.route("**/*partNumber=1&*", cut, times=1)
+    if end == "cancelled":
+        page.route("**/*partNumber=6&*", lambda route: held.append(route))  # noqa: PLW0108
+    with page.expect_request("**/*partNumber=6&*"):
+        page.locator("input[type=file][multiple]").set_input_files(tmp_path / "large")
+    if end == "cancelled":
+        page.get_by_role("button", name="Cancel the rest").click()
+        page.get_by_role("cell", name="cancelled").wait_for()
+    else:
+        page.wait_for_url("**/login?*", timeout=60_000)
+        assert str(81 << 20) in cloud.run("aws", "s3", "ls", "s3://alone-stored").stdout
+    left = cloud.run("aws", "s3api", "list-multipart-uploads", "--bucket", f"alone-{end}").stdout
+    assert "UploadId" not in left
+
+
+def test_what_was_signed_ahead_and_is_refused_is_signed_again(page: Any, tmp_path: Path) -> None:
+    """It has run out while the computer slept."""
+    make_bucket(page, "slept")
+    (tmp_path / "late").write_text("x")
+    headers = {"Access-Control-Allow-Origin": "*"}
+    page.route("**/slept/late?*", lambda route: route.fulfill(status=403, headers=headers), times=1)
+    page.locator("input[type=file][multiple]").set_input_files(tmp_path / "late")
+    page.get_by_role("link", name="late", exact=True).wait_for()
+
+
+def test_an_upload_goes_on_while_other_pages_are_looked_at(page: Any, tmp_path: Path) -> None:
+    """They open in another tab, and in this one again afterwards; nobody is asked whether he wants to leave (the fixture watches)."""
+    make_bucket(page, "meanwhile")
+    (tmp_path / "slow").write_text("x")
+    held: list[Any] = []
+    page.route("**/sign?*", lambda route: held.append(route), times=1)  # noqa: PLW0108
+    with page.expect_request("**/sign?*"):
+        page.locator("input[type=file][multiple]").set_input_files(tmp_path / "slow")
+    with page.context.expect_page() as other:
+        page.get_by_role("link", name="Servers").click()
+    other.value.wait_for_url("**/console/servers")
+    held[0].continue_()
+    page.get_by_role("link", name="slow", exact=True).click()
+    page.wait_for_url("**/object?*")
+
+
 def test_an_upload_outlives_its_token(page: Any, cloud: RunningCloud, tmp_path: Path) -> None:
     """It ends between the beginning and the parts: the page says so, and goes on after a log-in in another tab."""
     make_bucket(page, "outlived")
