@@ -18,19 +18,17 @@ from dashboard.visit import PREFIX, Visit, end_each
 async def addresses(visit: Visit, message: str = "") -> Response:
     """All of them, and what is needed for another."""
     own = visit.session.project_id
-    found, outside, ports, servers = await asyncio.gather(
+    found, outside, servers = await asyncio.gather(
         ask(visit, "GET", f"/floatingips?project_id={own}"),
         ask(visit, "GET", "/networks?router:external=true"),
-        ask(visit, "GET", f"/ports?project_id={own}"),
         server_names(visit),
     )
-    behind = {one["id"]: one["device_id"] for one in ports["ports"]}
     rows = sorted(found["floatingips"], key=lambda one: str(one["floating_ip_address"]))
     return await show(
         visit,
         "addresses.html",
         400 if message else 200,
-        rows=[(one, behind.get(one["port_id"], "")) for one in rows],
+        rows=[(one, (one["port_details"] or {}).get("device_id", "")) for one in rows],
         outside=outside["networks"],
         servers=servers,
         message=message,

@@ -16,6 +16,7 @@ from dashboard.visit import PREFIX, Visit, checked, end_each
 
 SERVICE = "The network service"
 TOP = "/network/v2.0"
+ROWS_MAX = 100
 DRAWN_MAX = 300
 RANGES = ipaddress.ip_network("10.0.0.0/8")
 
@@ -23,6 +24,14 @@ RANGES = ipaddress.ip_network("10.0.0.0/8")
 async def ask(visit: Visit, method: str, path: str, body: Any = None) -> Any:
     """One request to the service. Raises as `checked`."""
     return checked(SERVICE, await visit.ask(method, TOP + path, body)).body
+
+
+def some_of(every: list[dict[str, Any]], after: str) -> tuple[list[dict[str, Any]], str]:
+    """A hundred by name, after the one with this id or else from the first; and the last one's id when more follow. Pure."""
+    ordered = sorted(every, key=lambda one: (one["name"], one["id"]))
+    begin = next((at + 1 for at, one in enumerate(ordered) if one["id"] == after), 0)
+    rows = ordered[begin : begin + ROWS_MAX]
+    return rows, rows[-1]["id"] if begin + ROWS_MAX < len(ordered) else ""
 
 
 async def networks(visit: Visit, message: str = "") -> Response:
@@ -35,19 +44,21 @@ async def networks(visit: Visit, message: str = "") -> Response:
     ranges: dict[str, list[str]] = {}
     for one in subnets["subnets"]:
         ranges.setdefault(one["network_id"], []).append(one["cidr"])
-    rows = usable(visit, found["networks"])
+    every = usable(visit, found["networks"])
+    rows, more = some_of(every, visit.query.get("after", ""))
     return await show(
         visit,
         "networks.html",
         400 if message else 200,
         rows=rows,
+        more=more,
         ranges=ranges,
         routers=[
             one
             for one in routers["routers"]
             if one["external_gateway_info"] and one["project_id"] == visit.session.project_id
         ],
-        outside=[one for one in rows if one["router:external"]],
+        outside=[one for one in every if one["router:external"]],
         suggested=visit.field("range") or free_range([one["cidr"] for one in subnets["subnets"]]),
         message=message,
     )

@@ -10,7 +10,7 @@ from urllib.parse import quote
 from core.errors import NotFound, Refused
 from core.http_message import Response
 from dashboard import access
-from dashboard.networks import ask
+from dashboard.networks import ask, some_of
 from dashboard.page import show
 from dashboard.servers import SERVICE, TOP, VERSION, server_names
 from dashboard.visit import PREFIX, Visit, checked, end_each, is_number
@@ -84,9 +84,10 @@ async def groups(visit: Visit, message: str = "") -> Response:
     own = visit.session.project_id
     found = (await ask(visit, "GET", f"/security-groups?project_id={own}"))["security_groups"]
     names = {one["id"]: one["name"] for one in found}
-    rows = [(one, _let_in(one, names)) for one in sorted(found, key=lambda one: str(one["name"]))]
+    some, more = some_of(found, visit.query.get("after", ""))
+    rows = [(one, _let_in(one, names)) for one in some]
     status = 400 if message else 200
-    return await show(visit, "security-groups.html", status, rows=rows, message=message)
+    return await show(visit, "security-groups.html", status, rows=rows, more=more, message=message)
 
 
 def _let_in(group: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:

@@ -129,6 +129,10 @@ async def listed(
         async with database.read() as db:
             shared = {row["image_id"]: row["status"] for row in await rows.rows(db, mine)}
     statement = sa.select(TABLE).where(TABLE.c.status != states.DELETED)
+    if wanted.owner:
+        statement = statement.where(TABLE.c.owner == wanted.owner)
+    if wanted.visibility not in {None, "all"}:
+        statement = statement.where(TABLE.c.visibility == wanted.visibility)
     if not everything:
         # whatever strangers make or offer and nobody has asked for is not even read
         others = ("public",) if wanted.visibility is None else ("public", "community")

@@ -57,6 +57,7 @@ class Wanted(NamedTuple):
     marker: str | None
     visibility: str | None
     member_status: str
+    owner: str | None  # one of the tests, worth a filter in SQL
 
 
 def wanted(query: Query) -> Wanted:
@@ -82,6 +83,7 @@ def wanted(query: Query) -> Wanted:
         query.marker(),
         visibility or None,
         member_status,
+        _filters(query).get("owner"),
     )
 
 

@@ -52,6 +52,7 @@ class Networks(Resource):
     what = "Network"
     table = network.network
     pushed = ("name",)
+    flags: ClassVar = {"router:external": "external", "shared": "shared"}
     quota = "network"
     attributes: ClassVar = {
         **STANDARD,

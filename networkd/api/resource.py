@@ -25,7 +25,7 @@ from core.turns import in_turns
 from networkd import quotas
 from networkd.changing import changing, tell
 from networkd.fault import NetworkFault, absent, bad, malformed
-from networkd.listing import Page, View, asked, chosen, page
+from networkd.listing import Page, View, asked, chosen, page, truth
 from networkd.service import Service
 from networkd.times import instant
 from networkd.values import SHOWN_ONLY, Attribute, array, decoded, plain, text
@@ -99,6 +99,7 @@ class Resource:
     pushed: ClassVar[
         tuple[str, ...]
     ] = ()  # attributes with columns of their own, worth a filter in SQL
+    flags: ClassVar[Mapping[str, str]] = {}  # the same of truth values, and their columns
     quota: ClassVar[str] = ""
     rule: ClassVar[str] = ""  # of policy, where it is not the singular
     updatable: ClassVar[bool] = True
@@ -291,6 +292,9 @@ class Resource:
             column = "project_id" if name == "tenant_id" else name
             if column in {"id", "project_id", *self.pushed}:
                 conditions.append(self.table.c[column].in_(values))
+            elif name in self.flags:
+                told = [truth(one, name) for one in values]
+                conditions.append(self.table.c[self.flags[name]].in_(told))
         remembered: dict[Any, bool] = {}
         async with self.service.database.read() as db:
             every = await self.shown(

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
+import re
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
+import sqlalchemy as sa
 
 from core.errors import Refused
 from dashboard.security_groups import wanted_rule, what, whence
@@ -177,3 +181,47 @@ def test_ports_that_are_none(port: str) -> None:
     form = {"kind": "other", "port": port, "protocol": "tcp", "source": "", "range": ""}
     with pytest.raises(Refused):
         wanted_rule(form, "g")
+
+
+@pytest.mark.parametrize("kind", ["network", "security-group"])
+def test_long_lists_come_by_the_hundred(tmp_path: Path, kind: str) -> None:
+    """By name, and each one once."""
+    with contextlib.closing(ConsoleSite(tmp_path)) as site:
+        admin, name = Person(site), kind.replace("-", "_")
+        limits = {name: -1, "security_group_rule": -1}
+        site.ask(admin, "PUT", f"/network/v2.0/quotas/{PROJECT}", {"quota": limits})
+        names = [f"z{number:03}" for number in range(105)]
+        wanted = {f"{name}s": [{"name": one} for one in names]}
+        assert site.ask(admin, "POST", f"/network/v2.0/{kind}s", wanted).status == 201
+        first = admin.get(f"/console/{kind}s")
+        [link] = first.values("//a[starts-with(., 'Next ')]/@href")
+        last = admin.get(link)
+        shown = [page.values("//tbody//a[@class='name']/text()") for page in (first, last)]
+        assert len(shown[0]) == 100
+        assert [one for some in shown for one in some if one != "default"] == names
+        assert "Next " not in last.main
+
+
+def test_what_a_page_does_not_show_is_not_read(cloud: Cloud) -> None:
+    """Administrators may see everybody's images and networks, of which there may be many."""
+    statements: list[str] = []
+
+    def note(*told: Any) -> None:
+        statements.append(" ".join(told[2].split()))
+
+    def conditions(path: str, table: str) -> list[str]:
+        statements.clear()
+        assert cloud.admin.get(path).status == 200
+        found = (one.partition(f" FROM {table} ") for one in statements)
+        return [rest for columns, _, rest in found if rest and f"{table}.created_us" in columns]
+
+    sa.event.listen(sa.Engine, "before_cursor_execute", note)
+    try:
+        images = conditions("/console/images", "image_image")
+        networks = conditions("/console/addresses", "network_network")
+    finally:
+        sa.event.remove(sa.Engine, "before_cursor_execute", note)
+    assert images
+    assert all(re.search(r"image\.(owner =|visibility =|id IN)", one) for one in images), images
+    assert any("network.external IN" in one for one in networks), networks
+    assert not any(one.endswith("/ports") for one in cloud.site.calls)
