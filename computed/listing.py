@@ -326,10 +326,13 @@ SHOWN = [
     for column in TABLE.c
     if column.name not in {"files", "hints", "old_flavor", "orders", "rescue", "seen"}
 ]
+BRIEF = [TABLE.c.id, TABLE.c.name]
 
 
-async def page_of_servers(database: Database, call: Call, *where: sa.ColumnElement[bool]) -> Page:
-    """The page of servers that a query asks for.
+async def page_of_servers(
+    database: Database, call: Call, shown: Sequence[sa.Column[Any]], *where: sa.ColumnElement[bool]
+) -> Page:
+    """The page of servers that a query asks for, with the columns that are `shown`.
 
     However long a search takes, it keeps nobody from the database: it goes through what has been read.
     """
@@ -363,6 +366,6 @@ async def page_of_servers(database: Database, call: Call, *where: sa.ColumnEleme
         ids = ids[ids.index(marker) + 1 :]
     chosen = ids[:limit]
     async with database.read() as db:
-        found = await rows.rows(db, sa.select(*SHOWN).where(TABLE.c.id.in_(chosen)))
+        found = await rows.rows(db, sa.select(*shown).where(TABLE.c.id.in_(chosen)))
     by_id = {row["id"]: row for row in found}
     return Page([by_id[name] for name in chosen if name in by_id], 0 < limit == len(chosen))

@@ -224,4 +224,5 @@ def test_what_a_page_does_not_show_is_not_read(cloud: Cloud) -> None:
     assert images
     assert all(re.search(r"image\.(owner =|visibility =|id IN)", one) for one in images), images
     assert any("network.external IN" in one for one in networks), networks
+    assert not any("server.flavor" in one for one in statements)  # names alone are shown
     assert not any(one.endswith("/ports") for one in cloud.site.calls)
