@@ -306,15 +306,15 @@ def test_a_large_file_that_has_begun_needs_no_log_in(
     held: list[Any] = []
 
     def cut(route: Any) -> None:
-        assert "X-Amz-Expires=86400" in route.request.url
         page.context.clear_cookies()
         route.abort()
 
     page.route("**/*partNumber=1&*", cut, times=1)
     if end == "cancelled":
         page.route("**/*partNumber=6&*", lambda route: held.append(route))  # noqa: PLW0108
-    with page.expect_request("**/*partNumber=6&*"):
+    with page.expect_request("**/*partNumber=6&*") as last:
         page.locator("input[type=file][multiple]").set_input_files(tmp_path / "large")
+    assert "X-Amz-Expires=86400" in last.value.url
     if end == "cancelled":
         page.get_by_role("button", name="Cancel the rest").click()
         page.get_by_role("cell", name="cancelled").wait_for()
