@@ -1,6 +1,6 @@
 """Pages of buckets and objects: look, upload, download, share, delete.
 
-Bytes never pass this process: browsers send them to the object store and get them there, by URLs that are signed here with a key of the
+But for the beginning of a text, bytes never pass this process: browsers send them to the object store and get them there, by URLs that are signed here with a key of the
 visitor's own.
 """
 
@@ -25,7 +25,7 @@ from dashboard.visit import PREFIX, Visit
 
 ROWS_MAX = 100
 FOLDERS_MAX = 20  # shown above a list: a name can be nothing but slashes
-DELETED_AT_ONCE = 1000  # so that the object store answers in time
+DELETED_AT_ONCE = 1000  # by one request, so that the object store answers in time and the page tells how far it is
 NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")  # what every S3 client takes
 COUNTED_MAX = 1000
 DOWNLOAD_S = 900
@@ -43,7 +43,15 @@ STEPS = frozenset(  # of uploads: method and names in the query
         ("DELETE", "uploadId"),
     }
 )
-SHOWN_KINDS = ("image/png", "image/jpeg", "image/gif", "image/webp", "image/avif")
+ELEMENTS = {  # that show an object, by its type; none of them runs anything
+    "img": re.compile(r"image/(png|jpeg|gif|webp|avif)"),
+    "video": re.compile(r"video/(mp4|webm|ogg)"),
+    "audio": re.compile(r"audio/(mpeg|mp4|ogg|webm|(x-)?(wav|flac|m4a))"),
+    "pre": re.compile(
+        r"text/.*|application/(x-)?(json|xml|yaml|toml|sh|javascript)|.*\+(xml|json)"
+    ),
+}
+BEGINNING_BYTES = 8192  # of a text that are shown
 
 
 # -- buckets -------------------------------------------------------------------------------------
@@ -184,15 +192,15 @@ async def one_object(visit: Visit, link: str = "", life: str = "") -> Response:
     facts = _facts(headers or {})
     if account is not None and headers is not None and versions.is_kept:
         facts |= await _kept_by(visit, Bucket(visit, account, bucket), name)
-    kind = (headers or {}).get("content-type", "")
     meta = "x-object-meta-"
     own = {
         key.removeprefix(meta): value
         for key, value in (headers or {}).items()
         if key.startswith(meta)
     }
-    is_shown = reachable and kind in SHOWN_KINDS
-    picture = _link(visit, account, bucket, name, DOWNLOAD_S) if account and is_shown else ""
+    preview = None
+    if account is not None and headers is not None and reachable:
+        preview = await _preview(visit, account, name, headers)
     folder = name[: name.rstrip("/").rfind("/") + 1]
     return await show(
         visit,
@@ -205,7 +213,7 @@ async def one_object(visit: Visit, link: str = "", life: str = "") -> Response:
         is_there=headers is not None,
         facts=facts,
         own=own,
-        picture=picture,
+        preview=preview,
         reachable=reachable,
         has_key=account is not None,
         lives=LIVES_S,
@@ -213,6 +221,35 @@ async def one_object(visit: Visit, link: str = "", life: str = "") -> Response:
         life=life,
         versions=versions,
     )
+
+
+class Preview(NamedTuple):
+    """An object on its page: the element, and a link to it or the beginning of its text."""
+
+    element: str
+    content: str
+    is_cut: bool = False
+
+
+async def _preview(
+    visit: Visit, account: Account, name: str, headers: dict[str, str]
+) -> Preview | None:
+    """None for a type that is not shown, and for what cannot be read with a key alone. Markup is shown as its source."""
+    bucket, size = visit.place["bucket"], int(headers.get("content-length", 0))
+    kind = headers.get("content-type", "").partition(";")[0].strip().lower()
+    element = next((one for one, kinds in ELEMENTS.items() if kinds.fullmatch(kind)), None)
+    if element is None or not size:
+        return None
+    if element != "pre":
+        return Preview(element, _link(visit, account, bucket, name, DOWNLOAD_S))
+    if "content-encoding" in headers:
+        return None
+    wanted = {"Range": f"bytes=0-{BEGINNING_BYTES - 1}"}
+    try:
+        found = await Bucket(visit, account, bucket).ask("GET", name, headers=wanted)
+    except Refused:
+        return None
+    return Preview(element, found.body.decode(errors="replace"), size > BEGINNING_BYTES)
 
 
 async def _account(visit: Visit) -> Account | None:
@@ -287,37 +324,40 @@ async def share(visit: Visit) -> Response:
 
 
 async def delete(visit: Visit) -> Response:
-    """Ask once, naming what is meant; then delete objects, and folders with all below them."""
+    """Ask once, naming what is meant; then delete objects, and folders with all below them: a thousand, and a page that goes on."""
     bucket, objects, folders = visit.place["bucket"], visit.names("object"), visit.names("folder")
     prefix = "".join(visit.names("prefix"))
     chosen = [("object", name) for name in objects] + [("folder", name) for name in folders]
     if not chosen:
         return access.led(bucket_url(bucket, prefix))
+    told = {
+        "bucket": bucket,
+        "prefix_in": prefix,
+        "path": path_to(bucket, prefix),
+        "place": bucket_url(bucket),
+    }
     if visit.field("sure") != "yes":
         kept = await (await bucket_of(visit)).configuration("versioning")
+        keeps = kept is not None and kept.at("Status") == "Enabled"
         return await show(
-            visit,
-            "delete.html",
-            keeps=kept is not None and kept.at("Status") == "Enabled",
-            bucket=bucket,
-            chosen=chosen,
-            prefix_in=prefix,
-            path=path_to(bucket, prefix),
-            place=bucket_url(bucket),
+            visit, "delete.html", keeps=keeps, chosen=chosen, done=0, after="", **told
         )
-    if objects:
-        await _delete_all(visit, bucket, objects)
-    for folder in folders:
-        await _delete_below(visit, bucket, folder)
-    return access.led(bucket_url(bucket, prefix))
-
-
-async def _delete_below(visit: Visit, bucket: str, folder: str) -> None:
-    """Delete all whose names begin with a folder's."""
-    query = {"format": "json", "prefix": folder, "limit": str(DELETED_AT_ONCE)}
-    while listed := (await visit.objects("GET", bucket, query=query)).body:
-        await _delete_all(visit, bucket, [one["name"] for one in listed])
-        query["marker"] = listed[-1]["name"]
+    names, after = list(objects), "".join(visit.names("after"))
+    while folders and (room := DELETED_AT_ONCE - len(names)) > 0:
+        query = {"format": "json", "prefix": folders[0], "limit": str(room), "marker": after}
+        listed = (await visit.objects("GET", bucket, query=query)).body or []
+        names += [one["name"] for one in listed]
+        folders, after = (folders, names[-1]) if len(listed) == room else (folders[1:], "")
+    if names:
+        await _delete_all(visit, bucket, names)
+    if not folders:
+        return access.led(bucket_url(bucket, prefix))
+    before = visit.field("done")
+    done = len(names) + (int(before) if re.fullmatch(r"[0-9]{1,12}", before) else 0)
+    left = [("folder", name) for name in folders]
+    return await show(
+        visit, "delete.html", keeps=False, chosen=left, done=done, after=after, **told
+    )
 
 
 async def _delete_all(visit: Visit, bucket: str, names: list[str]) -> None:

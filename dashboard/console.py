@@ -178,8 +178,8 @@ WITHOUT_PROJECT = (
     "/user",
 )  # what is also for who is in no project
 POLICY = (
-    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: {0}; connect-src 'self' {0}; "
-    "form-action 'self' {0}; base-uri 'none'; frame-ancestors 'none'"
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: {0}; media-src {0}; "
+    "connect-src 'self' {0}; form-action 'self' {0}; base-uri 'none'; frame-ancestors 'none'"
 )
 SITE = re.compile(r"(https?://)(.*?)(:\d+)?")
 NAMED = re.compile(r"[A-Za-z0-9.-]+")  # hosts, in the grammar of such a policy

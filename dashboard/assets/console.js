@@ -86,6 +86,13 @@ addEventListener("pageshow", async (event) => {
   const answer = await fetch(`${document.querySelector(".who").href}?shown_in=${shownIn()}`, { redirect: "manual" }).catch(() => null);
   if (answer?.ok) document.body.hidden = false; else location.replace(document.querySelector(".brand").href);
 });
+// Long work comes in steps, each with a page that tells how far it is; a moment is left for who wants to stop it.
+addEventListener("DOMContentLoaded", () => {
+  const form = document.querySelector("form[data-goes-on]");
+  if (!form) return;
+  const timer = setTimeout(() => form.requestSubmit(), 200);
+  addEventListener("beforeunload", () => clearTimeout(timer));
+});
 let went = -9999;
 addEventListener("keydown", (event) => {
   if (event.target.matches("input, textarea, select") || event.ctrlKey || event.metaKey || event.altKey) return;

@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 
 from tests.dashboard import browser
+from tests.dashboard.things import fill
 from tests.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -131,6 +132,18 @@ def test_a_folder_goes_on_after_a_reload(page: Any, cloud: RunningCloud, tmp_pat
         "replaced",
     ]
     assert page.evaluate("sessionStorage.length") == 0
+
+
+def test_a_large_folder_is_deleted_step_by_step(page: Any, cloud: RunningCloud) -> None:
+    """The page goes on by itself."""
+    make_bucket(page, "stepwise")
+    fill(cloud, "stepwise", [f"all/{number}" for number in range(1100)])
+    page.reload()
+    page.get_by_label("Select all/", exact=True).check()
+    page.get_by_role("button", name="Delete…").click()
+    with page.expect_request(lambda one: "done=1000" in (one.post_data or ""), timeout=60_000):
+        page.get_by_role("button", name="Delete", exact=True).click()
+    page.get_by_text("Nothing here yet").wait_for()
 
 
 def tab_to(page: Any, name: str) -> None:

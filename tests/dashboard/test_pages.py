@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from typing import Any
 from urllib.parse import parse_qsl, quote, urlencode, urlsplit
 from urllib.request import Request, urlopen
 
 import pytest
 
 from core.s3_signature import FOR_ORIGIN
+from dashboard.buckets import BEGINNING_BYTES, DELETED_AT_ONCE
 from dashboard.visit import sent
-from tests.dashboard.visitor import Visitor
+from tests.dashboard.things import fill
+from tests.dashboard.visitor import Seen, Visitor
 from tests.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.slow
@@ -55,6 +58,49 @@ def test_a_bucket_from_its_beginning_to_its_end(admin: Visitor) -> None:
     assert admin.get(bucket).values("//tbody//a[@class='name']/text()") == ["a b/"]
     assert "Nothing here yet" in admin.post(f"{bucket}/delete", folder=["a b/"], sure="yes").main
     assert admin.post(f"{bucket}/end").path == "/console/buckets"
+
+
+def test_an_object_is_shown_and_runs_nowhere(admin: Visitor) -> None:
+    admin.post("/console/buckets", name="shown")
+    markup = "<script>alert('ü')</script>"
+
+    def page_of(kind: str, body: str) -> Seen:
+        [url] = json.loads(admin.sign("shown", {"method": "PUT", "name": "it"}).text)
+        urlopen(
+            Request(url, body.encode(), {"Content-Type": kind}, method="PUT"), timeout=60
+        ).close()
+        return admin.get("/console/bucket/shown/object?name=it")
+
+    for kind in ("text/html; charset=utf-8", "image/svg+xml", "application/json"):
+        page = page_of(kind, markup)
+        assert page.values("//pre[@class='beginning']/text()") == [markup]
+        assert page.values("//main//script | //img") == []
+    long = page_of("text/plain", "x" * 100_000)
+    assert long.values("//pre[@class='beginning']/text()") == ["x" * BEGINNING_BYTES]
+    assert "download it for the rest" in long.main
+    [film] = page_of("video/mp4", "film").values("//video/@src")
+    with urlopen(film, timeout=60) as answer:
+        assert answer.read() == b"film"
+    assert (
+        page_of("application/zip", markup).values("//*[@class='beginning' or @class='picture']")
+        == []
+    )
+
+
+def test_many_objects_are_deleted_with_a_count(admin: Visitor, cloud: RunningCloud) -> None:
+    """A step at a time, each with what is left; a folder whose name only begins alike stays."""
+    admin.post("/console/buckets", name="crowded")
+    names = [f"b/{number:04}" for number in range(DELETED_AT_ONCE)]
+    fill(cloud, "crowded", [*names, "a/1", "bb/1", "c/1", "loose"])
+    place = "/console/bucket/crowded/delete"
+    step = admin.post(place, folder=["a/", "b/", "c/"], object=["loose"], sure="yes")
+    assert step.values("//h1/text()") == ["1,000 objects deleted so far"]
+    fields: dict[str, Any] = {
+        name: step.values(f"//form[@data-goes-on]//input[@name='{name}']/@value")
+        for name in ("folder", "object", "after", "done", "sure")
+    }
+    assert [len(fields["folder"]), fields["object"]] == [2, []]
+    assert admin.post(place, **fields).values("//tbody//a[@class='name']/text()") == ["bb/"]
 
 
 def test_a_hundred_rows_at_a_time(admin: Visitor) -> None:

@@ -6,6 +6,7 @@ import json
 import re
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import boto3
@@ -99,3 +100,10 @@ class Things:
     def settle(self, *kinds: str) -> None:
         """Until nothing of these kinds is on its way."""
         wait(lambda: not PASSING.search(json.dumps([self.all(kind) for kind in kinds])))
+
+
+def fill(cloud: RunningCloud, bucket: str, names: list[str]) -> None:
+    """Empty objects of these names."""
+    s3 = Things(cloud).s3
+    with ThreadPoolExecutor(8) as pool:
+        list(pool.map(lambda name: s3.put_object(Bucket=bucket, Key=name), names))
