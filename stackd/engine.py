@@ -1,13 +1,17 @@
 """Makes stacks what they are to be, one look after the other.
 
-A look reads where everything is, begins what can begin, and sees after what has begun. Whatever it begins is written in one transaction with
+A look reads where everything is, sees after what has begun, and begins what can begin. Whatever it begins is written in one transaction with
 the thing that it stands for, so there is nothing to search for after a crash: the next look goes on from the rows.
+
+Reading a stack costs as much as the stack is large, so a look goes on, wave after wave, while what it has begun is done at once.
 """
 
 from __future__ import annotations
 
 import contextlib
+import graphlib
 import logging
+from collections import Counter
 from collections.abc import Iterable, Mapping
 from typing import Any
 
@@ -18,6 +22,7 @@ from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.rows import Row
 from stackd import exports, snapshots, stacks
 from stackd.cloudformation import change_sets
+from stackd.expressions import Expressions
 from stackd.fault import ODD, TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds.kind import REPLACE, Kind, NeedsAdmin, Task
@@ -40,12 +45,13 @@ from stackd.stacks import (
     SNAPSHOT,
     UPDATE,
 )
-from stackd.template import Definition
+from stackd.template import RESOURCES_MAX, Definition
 from stackd.wanted import Design
 
 log = logging.getLogger("ringstack.stacks")
 
-RESOURCES_MAX = 1000
+ROWS_MAX = 2 * RESOURCES_MAX  # what is replaced is there until all that is new is
+TOO_MANY = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
 
 
 LOOKS: Mapping[str, type[Look]] = dict.fromkeys(ROUNDS, Round)
@@ -75,22 +81,26 @@ class Change(Look):
     async def act(self, held: list[Row]) -> None:
         """See after what has begun, then begin what can begin."""
         for row in held:
-            if row["status"] == IN_PROGRESS:
-                await self._see_after(row)
-                if row["action"] == DELETE and row["status"] == IN_PROGRESS and self._is_late():
-                    await self._settle(row, status=FAILED, reason="its removal does not end")
-                if row["action"] == DELETE and row["status"] == FAILED:
-                    await self._conclude(FAILED, failure(DELETE, row, row["reason"]))
-                    return
+            if row["status"] == IN_PROGRESS and not await self._follow(row):
+                return
         if self._stack["action"] == ROLLBACK:
             await self._revive(held)
         held = [row for row in held if row["action"] != "GONE"]
         if self._stack["action"] == DELETE or self._goes_back_to_nothing():
-            await self._remove(held, held)
-            if not held:
+            if await self._remove(held):
                 await self._end_removal()
         else:
             await self._converge(held)
+
+    async def _follow(self, row: Row) -> bool:
+        """See after a resource; whether the look goes on, which it does not when a removal has failed."""
+        await self._see_after(row)
+        if row["action"] == DELETE and row["status"] == IN_PROGRESS and self._is_late():
+            await self._settle(row, status=FAILED, reason="its removal does not end")
+        if row["action"] == DELETE and row["status"] == FAILED:
+            await self._conclude(FAILED, failure(DELETE, row, row["reason"]))
+            return False
+        return True
 
     def _goes_back_to_nothing(self) -> bool:
         return bool(self._stack["action"] == ROLLBACK and self._stack["former"] is None)
@@ -126,32 +136,62 @@ class Change(Look):
             if self._is_late() or not any(_is_at_it(row, 0) for row in held):
                 await self._fail(failed)
             return
-        settled = {
-            name
-            for name, row in current.items()
-            if row["status"] == COMPLETE
-            and row["revision"] == revision
-            and not _waits(row, revision)
-        }
+        settled = {name for name, row in current.items() if _is_settled(row, revision)}
         design.know(current[name] for name in settled)
-        for name, definition in design.resources.items():
-            row = current.get(name)
-            if (
-                name not in settled
-                and not _is_at_it(row, revision)
-                and not _waits(row, revision)
-                and design.needs[name] <= settled
-                and not self._pauses(row, (current[one] for one in design.needs[name]))
-            ):
-                await self._begin(design, definition, row)
-        if design.resources.keys() <= settled:
-            leaving = [
-                row for row in held if row["replaced"] or row["name"] not in design.resources
-            ]
-            await self._remove(leaving, leaving)
-            if not leaving:
-                await self._tell_again(design, current)
-                await self._complete(design)
+        if not design.resources.keys() <= settled:
+            if not design.resources.keys() <= current.keys():
+                await self._check_size(design)
+            await self._in_waves(design, current, settled)
+        elif await self._remove(
+            [row for row in held if row["replaced"] or row["name"] not in design.resources]
+        ):
+            await self._tell_again(design, current)
+            await self._complete(design)
+
+    async def _check_size(self, design: Design) -> None:
+        """Raise TemplateFault when it would be too much with all around and within it; what has been replaced is about to go."""
+        held = RESOURCES.c
+        old = self._in_tree(), held.replaced, held.physical_id.is_not(None)
+        stays = ~held.replaced, held.stack_id.not_in(sa.select(held.physical_id).where(*old))
+        others = self._in_tree(), held.stack_id != self._stack["id"]
+        async with self._service.database.read() as db:
+            count = await rows.count(db, RESOURCES, *others, *stays)
+        if count + len(design.resources) > RESOURCES_MAX:
+            raise TemplateFault(TOO_MANY, kind="RequestLimitExceeded")
+
+    def _in_tree(self) -> sa.ColumnElement[bool]:
+        """Resources of the outermost stack and all within it."""
+        table = stacks.TABLE
+        tree = sa.select(table.c.id).where(table.c.root_id == self._stack["root_id"])
+        return RESOURCES.c.stack_id.in_(tree)
+
+    async def _in_waves(self, design: Design, current: dict[str, Row], settled: set[str]) -> None:
+        """Begin all whose turn it is, then all who have only waited for those of them that are there at once; until one fails."""
+        revision = self._stack["revision"]
+        places = {name: at for at, name in enumerate(design.resources) if name not in settled}
+        order = graphlib.TopologicalSorter({name: design.needs[name] - settled for name in places})
+        order.prepare()
+        while wave := [
+            name
+            for name in sorted(order.get_ready(), key=places.__getitem__)
+            if not _is_at_it(current.get(name), revision)
+            and not _waits(current.get(name), revision)
+            and not self._pauses(current.get(name), (current[one] for one in design.needs[name]))
+        ]:
+            for name in wave:
+                await self._begin(design, design.resources[name], current.get(name))
+            async with self._service.database.read() as db:
+                begun = await stacks.named(db, self._stack["id"], *wave)
+            for row in begun:
+                if row["status"] == IN_PROGRESS and row["revision"] == revision:
+                    await self._see_after(row)
+                if _is_settled(row, revision):
+                    current[row["name"]] = row
+                    design.know([row])
+                    order.done(row["name"])
+            if self._is_tired() or any(row["status"] == FAILED for row in begun):
+                return
+            design.afresh(Expressions())
 
     def _pauses(self, row: Row | None, before: Iterable[Row]) -> bool:
         """Whether a member of a group waits after those before it. A group that only grows does not, nor one in which nothing has changed."""
@@ -295,12 +335,8 @@ class Change(Look):
         task = self._task(fresh)
         await kind.prepare(task)
         async with self.writing() as db:
-            tree = sa.select(stacks.TABLE.c.id).where(
-                stacks.TABLE.c.root_id == self._stack["root_id"]
-            )
-            if await rows.count(db, RESOURCES, RESOURCES.c.stack_id.in_(tree)) >= RESOURCES_MAX:
-                text = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
-                raise Refused("RequestLimitExceeded", text)
+            if await rows.count(db, RESOURCES, self._in_tree()) >= ROWS_MAX:
+                raise Refused("RequestLimitExceeded", TOO_MANY)
             fresh["physical_id"] = await kind.create(task)
             fresh["data"] = task.data
             if before is not None and before["physical_id"] is None:
@@ -392,7 +428,7 @@ class Change(Look):
             if is_held := self._has_hook(row["name"], hook):
                 data |= {"hook": [hook, self._stack["revision"]], "cleared": None}
             async with self.writing() as db:
-                await self._settle(row, status=COMPLETE, attributes=told, more=data)
+                await self._record(db, row, status=COMPLETE, attributes=told, more=data)
                 if is_held:
                     await stacks.note(
                         db, self._service, self._stack, {**row, "reason": _paused(hook)}
@@ -407,57 +443,65 @@ class Change(Look):
 
     # -- removal -------------------------------------------------------------------------------
 
-    async def _remove(self, leaving: list[Row], all_of: list[Row]) -> None:
-        """Begin with those that nothing else needs which is still there."""
-        needed = {
-            row["id"]
-            for row in leaving
-            if any(row["name"] in one["needs"] for one in all_of if one["id"] != row["id"])
-        }
-        if len(needed) == len(leaving):
-            needed = set()  # a circle of two revisions: their services say what goes first
-        for row in list(leaving):
-            if row["id"] in needed or (row["action"] == DELETE and row["status"] == IN_PROGRESS):
-                continue
+    async def _remove(self, leaving: list[Row]) -> bool:
+        """Begin with those that nothing else needs which is still there, and so on while they go at once; whether all have gone."""
+        users = Counter(name for row in leaving for name in row["needs"])
+        asked = {row["id"] for row in leaving if _is_going(row)}
+        while leaving:
+            # none is free in a circle of two revisions: their services say what goes first
+            free = [row for row in leaving if not users[row["name"]]] or leaving
+            wave = [row for row in free if row["id"] not in asked]
+            if not wave or self._is_tired():
+                return False
+            asked.update(row["id"] for row in wave)
+            for row in wave:
+                if not await self._let_go(row):
+                    return False
+            for row in wave:
+                if _is_going(row) and not await self._follow(row):
+                    return False
+                if row["action"] == "GONE":
+                    users.subtract(row["needs"])
+            leaving = [row for row in leaving if row["action"] != "GONE"]
+        return True
+
+    async def _let_go(self, row: Row) -> bool:
+        """Begin to remove a resource, if that can be by now; whether the look goes on."""
+        why = ""  # it stays for now
+        try:
             if row["physical_id"] is None or row["deletion_policy"] == "Retain":
                 await self._forget(row, stays=row["physical_id"] is not None)
-                leaving.remove(row)
-                continue
-            if await self._is_held("pre-delete", row, row):
-                if self._is_late():
-                    why = "the hook pre-delete was not cleared in time"
-                    await self._conclude(FAILED, failure(DELETE, row, why))
-                    return
-                continue
-            kind = kind_of(row["kind"], row["name"])
-            try:
-                if row["deletion_policy"] == "Snapshot":
-                    await self._copy(kind, row)
-                async with self.writing() as db:
-                    task = self._task(await self.current(db, row))
-                    await kind.remove(task)
-                    columns = {"action": DELETE, "status": IN_PROGRESS, "data": task.data}
-                    columns["reason"] = "state changed"
-                    await rows.update(db, RESOURCES, row["id"], columns)
-                    await stacks.note(db, self._service, self._stack, {**row, **columns})
-                self._done = True
-            except NotFound:
-                await self._forget(row)
-                leaving.remove(row)
-            except (
-                Conflict,
-                Unavailable,
-            ) as error:  # something still needs it, perhaps not for long
-                name = self._stack["name"]
-                log.info("%s of %s stays for now: %s", row["name"], name, error.message)
-                if self._is_late():
-                    await self._conclude(FAILED, failure(DELETE, row, error.message))
-                    return
-            except Refused as error:
-                if not isinstance(error, NeedsAdmin):  # else it is as well as it was
-                    await self._settle(row, action=DELETE, status=FAILED, reason=error.message)
-                await self._conclude(FAILED, failure(DELETE, row, error.message))
-                return
+            elif await self._is_held("pre-delete", row, row):
+                why = "the hook pre-delete was not cleared in time"
+            else:
+                await self._begin_removal(kind_of(row["kind"], row["name"]), row)
+        except NotFound:
+            await self._forget(row)
+        except (Conflict, Unavailable) as error:  # something still needs it, perhaps not for long
+            why = error.message
+            log.info("%s of %s stays for now: %s", row["name"], self._stack["name"], why)
+        except Refused as error:
+            if not isinstance(error, NeedsAdmin):  # else it is as well as it was
+                await self._settle(row, action=DELETE, status=FAILED, reason=error.message)
+            await self._conclude(FAILED, failure(DELETE, row, error.message))
+            return False
+        if why and self._is_late():
+            await self._conclude(FAILED, failure(DELETE, row, why))
+            return False
+        return True
+
+    async def _begin_removal(self, kind: Kind, row: Row) -> None:
+        if row["deletion_policy"] == "Snapshot":
+            await self._copy(kind, row)
+        async with self.writing() as db:
+            task = self._task(await self.current(db, row))
+            await kind.remove(task)
+            columns = {"action": DELETE, "status": IN_PROGRESS, "data": task.data}
+            columns["reason"] = "state changed"
+            await rows.update(db, RESOURCES, row["id"], columns)
+            await stacks.note(db, self._service, self._stack, {**row, **columns})
+        row |= columns
+        self._done = True
 
     async def _copy(self, kind: Kind, row: Row) -> None:
         """An image or a backup that stays when it has gone. Raises Conflict until that is there, NotFound when the resource is not."""
@@ -479,7 +523,6 @@ class Change(Look):
 
     async def _forget(self, row: Row, *, stays: bool = False) -> None:
         """It has gone, or is nothing of this stack any more."""
-        row |= {"action": "GONE"}
         gone = {**row, "action": DELETE, "status": COMPLETE, "reason": "state changed"}
         async with self.writing() as db:
             if stays:
@@ -487,6 +530,7 @@ class Change(Look):
                     await kind_of(row["kind"], row["name"]).release(self._task(row))
             await rows.delete(db, RESOURCES, RESOURCES.c.id == row["id"])
             await stacks.note(db, self._service, self._stack, gone)
+        row["action"] = "GONE"
         self._done = True
 
     # -- the stack itself ----------------------------------------------------------------------
@@ -582,6 +626,15 @@ def _waits(row: Row | None, revision: int) -> bool:
     return (
         not asked[0].endswith("-delete") and asked[1] == revision and data.get("cleared") != asked
     )
+
+
+def _is_settled(row: Row, revision: int) -> bool:
+    """Whether a resource is what it is to be, so that those who need it may begin."""
+    return row["status"] == COMPLETE and row["revision"] == revision and not _waits(row, revision)
+
+
+def _is_going(row: Row) -> bool:
+    return bool(row["action"] == DELETE and row["status"] == IN_PROGRESS)
 
 
 def _is_at_it(row: Row | None, revision: int) -> bool:

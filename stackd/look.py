@@ -25,8 +25,10 @@ T = TypeVar("T")
 log = logging.getLogger("ringstack.stacks")
 
 TIMEOUT_MIN = 60
+WAVES_US = 1_000_000  # after which a look begins no further wave: what it has read is old by then
 LEFT = "Who keeps this stack has no role in its project any more: a member who updates or deletes it takes it over."
 ASKED = ("revision", "action", "status")
+STATE = sa.select(stacks.TABLE.c[ASKED]).where(stacks.TABLE.c.id == sa.bindparam("stack_id"))
 
 
 class Superseded(Exception):
@@ -39,6 +41,7 @@ class Look:
     def __init__(self, service: Service, stack: Row) -> None:
         self._service, self._stack = service, stack
         self._done = False
+        self._until_us = service.now_us() + WAVES_US
 
     async def at_all(self) -> bool:
         """Whether anything was done."""
@@ -72,10 +75,8 @@ class Look:
     @contextlib.asynccontextmanager
     async def writing(self) -> AsyncIterator[Connection]:
         """A transaction, also with other services, in which the stack is to be what it was to be when the look began. Raises Superseded."""
-        table = stacks.TABLE
-        columns = [table.c[name] for name in ASKED]
         async with self._service.database.together() as db:
-            now = await rows.first(db, sa.select(*columns).where(table.c.id == self._stack["id"]))
+            now = await rows.first(db, STATE, {"stack_id": self._stack["id"]})
             if now != {name: self._stack[name] for name in ASKED}:
                 raise Superseded
             yield db
@@ -94,19 +95,29 @@ class Look:
     def _task(self, row: Row) -> Task:
         return Task(self._service, self._stack, row, row["properties"])
 
+    def _is_tired(self) -> bool:
+        """Whether the next wave is left to the next look."""
+        return self._done and self._service.now_us() > self._until_us
+
     def _is_late(self) -> bool:
         minutes = self._stack["timeout_min"] or TIMEOUT_MIN
         return bool(self._service.now_us() > self._stack["begun_us"] + minutes * 60_000_000)
 
-    async def _settle(self, row: Row, *, more: Row | None = None, **columns: Any) -> None:
-        """What has come of something that had begun; `more` is added to its data."""
+    async def _settle(self, row: Row, **columns: Any) -> None:
+        """What has come of something that had begun."""
         async with self.writing() as db:
-            if more:
-                columns["data"] = {**(await self.current(db, row))["data"], **more}
-            row |= {**columns, "updated_us": self._service.now_us()}
-            changed = {**columns, "updated_us": row["updated_us"]}
-            await rows.update(db, RESOURCES, row["id"], changed)
-            await stacks.note(db, self._service, self._stack, row)
+            await self._record(db, row, **columns)
+
+    async def _record(
+        self, db: Connection, row: Row, *, more: Row | None = None, **columns: Any
+    ) -> None:
+        """The same while `writing`; `more` is added to its data."""
+        if more:
+            columns["data"] = {**(await self.current(db, row))["data"], **more}
+        columns["updated_us"] = self._service.now_us()
+        row |= columns
+        await rows.update(db, RESOURCES, row["id"], columns)
+        await stacks.note(db, self._service, self._stack, row)
         self._done = True
 
     async def _conclude(self, status: str, reason: str, **columns: Any) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 
 from core import rows
 from core.errors import Refused, Unavailable
@@ -22,7 +23,7 @@ class Round(Look):
     """Each resource after those that it needs; who is suspended goes before them."""
 
     async def act(self, held: list[Row]) -> None:
-        """See after those that have begun, then begin with those whose turn it is."""
+        """See after those that have begun, then begin with those whose turn it is, and so on while they are done at once."""
         action, revision = self._stack["action"], self._stack["revision"]
         held = [row for row in held if not row["replaced"]]
         there = [row for row in held if is_there(row) or row["revision"] == revision]
@@ -34,12 +35,19 @@ class Round(Look):
             for row in there
             if row["revision"] != revision or row["status"] == IN_PROGRESS
         }
-        for row in there:
-            first = set(row["needs"])
-            if action == SUSPEND:
-                first = {one["name"] for one in there if row["name"] in one["needs"]}
-            if row["revision"] != revision and not first & waiting:
+        first = _first(there, backwards=action == SUSPEND)
+        left = [row for row in there if row["revision"] != revision]
+        while wave := [row for row in left if waiting.isdisjoint(first[row["name"]])]:
+            left = [row for row in left if not waiting.isdisjoint(first[row["name"]])]
+            for row in wave:
                 await self._begin(row)
+            for row in wave:
+                if row["status"] == IN_PROGRESS:
+                    await self._see_after(row)
+                if row["revision"] == revision and row["status"] != IN_PROGRESS:
+                    waiting.remove(row["name"])
+            if self._is_tired():
+                break
         if waiting and not self._is_late():
             return
         failed = [row for row in there if row["status"] != COMPLETE]
@@ -63,6 +71,7 @@ class Round(Look):
                 columns["data"] = task.data
                 await rows.update(db, RESOURCES, row["id"], columns)
                 await stacks.note(db, self._service, self._stack, {**row, **columns})
+            row |= columns
             self._done = True
         except Unavailable as error:
             log.info("%s of %s waits: %s", row["name"], self._stack["name"], error.message)
@@ -82,6 +91,16 @@ class Round(Look):
         except ODD as error:
             log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
             await self._settle(row, status=FAILED, reason="its properties are of no known form")
+
+
+def _first(there: list[Row], *, backwards: bool) -> dict[str, set[str]]:
+    """Who comes before each. Pure."""
+    found = defaultdict[str, set[str]](set)
+    for row in there:
+        for need in row["needs"]:
+            later, earlier = (need, row["name"]) if backwards else (row["name"], need)
+            found[later].add(earlier)
+    return found
 
 
 def is_there(row: Row) -> bool:

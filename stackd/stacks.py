@@ -31,6 +31,9 @@ FOR_EVER_S = 10 * 365 * 86_400
 DEPTH_MAX = 5
 STACKS_MAX = 512  # of a project, nested ones left out
 EVENTS_MAX = 1000  # of a stack
+LAST_EVENT = sa.select(sa.func.max(EVENTS.c.number)).where(
+    EVENTS.c.stack_id == sa.bindparam("stack")
+)
 
 
 def new_row(service: Service, name: str, project_id: str, user_id: str, **columns: Any) -> Row:
@@ -85,6 +88,14 @@ def absent(name: str) -> StackFault:
 async def resources_of(db: Connection, *stack_ids: str) -> list[Row]:
     """Their resources, oldest first."""
     return await rows.among(db, RESOURCES, "stack_id", stack_ids, "created_us", "id")
+
+
+async def named(db: Connection, stack_id: str, *names: str) -> list[Row]:
+    """Those of its resources that have these names now, oldest first."""
+    held = RESOURCES.c
+    found = RESOURCES.select().where(held.stack_id == stack_id, held.name.in_(names))
+    several = await rows.rows(db, found.where(~held.replaced))
+    return sorted(several, key=lambda row: (row["created_us"], row["id"]))
 
 
 async def insert(db: Connection, service: Service, row: Row) -> None:
@@ -162,8 +173,7 @@ async def break_off(db: Connection, service: Service, owner_id: str) -> None:
 
 async def note(db: Connection, service: Service, owner: Row, one: Row | None) -> None:
     """An event of a stack, or of one of its resources."""
-    counted = sa.select(sa.func.max(EVENTS.c.number)).where(EVENTS.c.stack_id == owner["id"])
-    number = int((await db.execute(counted)).scalar() or 0) + 1
+    number = int((await db.execute(LAST_EVENT, {"stack": owner["id"]})).scalar() or 0) + 1
     about = one or owner
     await rows.insert(
         db,
@@ -220,7 +230,11 @@ class Outputs(NamedTuple):
 
 def outputs(row: Row, held: Iterable[Row]) -> Outputs:
     """What a stack with these resources tells, as far as it is known. Long for some templates."""
-    design = design_of(row)
+    return outputs_of(design_of(row), held)
+
+
+def outputs_of(design: Design, held: Iterable[Row]) -> Outputs:
+    """The same for who has its design."""
     design.know(held)
     values = {name: design.output(name) for name in design.template.outputs}
     return Outputs(values, design.failures)

@@ -230,6 +230,11 @@ class Design:
                     row["data"].get("reference", row["physical_id"]), row["attributes"]
                 )
 
+    def afresh(self, evaluate: Evaluate) -> None:
+        """What its functions have made so far, and the time that its expressions took, do not count against what comes now."""
+        self.evaluate = evaluate
+        self._resolver = Resolver(self, dialect_of(self.version))
+
     def value(self, raw: Any, place: str) -> Any:
         """A value without functions; UNKNOWN what depends on resources that are not there yet. Raises TemplateFault."""
         return self._resolver.value(raw, place)

@@ -108,9 +108,8 @@ class Resources:
     async def _one(self, db: Connection, call: Call) -> tuple[Row, Row]:
         """A stack and its resource. Raises Fault 404."""
         owner, name = await found(db, call), call.variables["resource_name"]
-        for row in await stacks.resources_of(db, owner["id"]):
-            if row["name"] == name and not row["replaced"]:
-                return owner, row
+        for row in await stacks.named(db, owner["id"], name):
+            return owner, row
         text = f"The Resource ({name[:255]}) could not be found in Stack {owner['name']}."
         raise StackFault(404, "ResourceNotFound", text)
 

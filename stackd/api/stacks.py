@@ -267,13 +267,11 @@ class Stacks:
 
     async def show(self, call: Call) -> dict[str, Any]:
         """A stack with what it tells."""
-        async with self._database.read() as db:
-            row = await found(db, call)
-            held = await stacks.resources_of(db, row["id"])
+        row = await self._row(call)
         design = await self._offload(view.designed, row)
         told = NOTHING
         if design is not None and not row["deleted_us"]:
-            told = await self._outputs(call, row, design, held)
+            told = await self._outputs(call, row, design)
         return {"stack": view.full(call, row, design, told)}
 
     async def _changed(self, call: Call, row: Row, held: list[Row]) -> _Change:
@@ -441,17 +439,17 @@ class Stacks:
             return await found(db, call)
 
     async def _told(self, call: Call) -> tuple[Design, stacks.Outputs]:
-        async with self._database.read() as db:
-            row = await found(db, call)
-            held = await stacks.resources_of(db, row["id"])
+        row = await self._row(call)
         design = await self._offload(stacks.design_of, row)
-        return design, await self._outputs(call, row, design, held)
+        return design, await self._outputs(call, row, design)
 
-    async def _outputs(
-        self, call: Call, row: Row, design: Design, held: list[Row]
-    ) -> stacks.Outputs:
+    async def _outputs(self, call: Call, row: Row, design: Design) -> stacks.Outputs:
+        if not design.template.outputs:
+            return NOTHING
+        async with self._database.read() as db:
+            held = await stacks.resources_of(db, row["id"])
         held = await with_consoles(self._service, call, design, held)
-        return await self._offload(stacks.outputs, row, held)
+        return await self._offload(stacks.outputs_of, design, held)
 
     async def outputs(self, call: Call) -> dict[str, Any]:
         """Names of what it tells."""

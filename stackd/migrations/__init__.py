@@ -7,5 +7,5 @@ from pathlib import Path
 from core.database import Schema
 from stackd.tables import metadata
 
-HEAD = "0005"
+HEAD = "0006"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "stack_version", HEAD)

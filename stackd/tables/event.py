@@ -20,4 +20,5 @@ event = sa.Table(
     text_column("status"),
     sa.Column("reason", sa.Text, nullable=False),
     time_column("created_us"),
+    sa.Index(None, "stack_id", "number"),  # each event asks for the last one
 )

@@ -119,7 +119,7 @@ def test_no_more_resources_than_a_stack_may_have(site: StackSite) -> None:
     async def fill() -> None:
         async with site.database.write() as db:
             first, *_ = await rows.rows(db, RESOURCES.select())
-            copies = [{**first, "id": str(number), "replaced": True} for number in range(998)]
+            copies = [{**first, "id": str(number), "replaced": True} for number in range(1998)]
             await rows.insert_all(db, RESOURCES, copies)
 
     async def empty() -> None:
