@@ -25,8 +25,8 @@ from stackd.cloudformation import change_sets
 from stackd.expressions import Expressions
 from stackd.fault import ODD, TemplateFault
 from stackd.functions import UNKNOWN
-from stackd.kinds.kind import REPLACE, Kind, NeedsAdmin, Task
-from stackd.kinds.table import check_external, is_broken, kind_of, properties_of
+from stackd.kinds.kind import Kind, NeedsAdmin, Task
+from stackd.kinds.table import check_external, fate, is_broken, kind_of, properties_of
 from stackd.look import Look, failure
 from stackd.rights import admins_of
 from stackd.round import ROUNDS, Round, is_there
@@ -220,11 +220,13 @@ class Change(Look):
             is_new = row is None or row["physical_id"] is None
             if is_new and await self._is_held("pre-create", fresh, row):
                 return
-            changes = {} if row is None else await self._changes(design, kind, row, properties)
-            other = row is None or is_new or is_broken(row) or row["kind"] != target
+            is_same, changes = False, dict[str, str]()
+            if row is not None:
+                is_asked = design.converges and is_there(row) and row["kind"] == target
+                live = await kind.live(self._task(row)) if is_asked else {}
+                is_same, changes = fate(row, target, properties, live)
             if not is_new and await self._is_held("pre-update", fresh, row):  # changed or not
                 return
-            is_same = not other and REPLACE not in changes.values()
             if not is_new and (action := design.restricted(name, changes, is_same=is_same)):
                 text = f"ResourceActionRestricted: {action} is restricted for resource."
                 raise Refused("ResourceActionRestricted", text)
@@ -265,15 +267,6 @@ class Change(Look):
                 await stacks.note(db, self._service, self._stack, {**row, "reason": text})
             self._done = True
         return True
-
-    async def _changes(
-        self, design: Design, kind: Kind, row: Row, properties: Mapping[str, Any]
-    ) -> dict[str, str]:
-        """What is to change: from how it was made, or (`converge`) from how it is now. Raises NotFound when it has gone."""
-        before = row["properties"]
-        if design.converges and is_there(row):
-            before = {**before, **await kind.live(self._task(row))}
-        return kind.change(before, properties)
 
     async def _has_gone(self, row: Row) -> bool:
         """Whether somebody has removed a resource by hand: then another takes its place."""

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 import graphlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from typing import Any
 
 from core.rows import Row
 from stackd.functions import UNKNOWN
-from stackd.kinds.kind import REPLACE
-from stackd.kinds.table import check_external, is_broken, properties_of
-from stackd.wanted import Design
+from stackd.kinds.nested import Nested
+from stackd.kinds.table import check_external, fate, kind_of, properties_of
+from stackd.stacks import COMPLETE, FAILED, INIT
+from stackd.wanted import LATER, Design
 
+Changes = dict[str, list[dict[str, Any]]]  # resources, by what becomes of them
 UNCHANGED, UPDATED, REPLACED, ADDED, DELETED = (
     "unchanged",
     "updated",
@@ -30,35 +32,52 @@ def shown(value: Any) -> Any:
     return [shown(one) for one in value] if isinstance(value, list) else value
 
 
-def changes(design: Design, held: Iterable[Row]) -> dict[str, list[dict[str, Any]]]:
-    """What an update does to each resource, and why. Raises TemplateFault."""
+def changes(design: Design, held: Iterable[Row]) -> Changes:
+    """What an update does to each resource, and why, without a look into stacks within. Raises TemplateFault."""
+    found: Changes = {}
+    for _ in steps(design, held, found):
+        pass
+    return found
+
+
+def foresee(design: Design, row: Row, attributes: Row) -> None:
+    """A resource stays, and will tell this; a template's output may be how others name it."""
+    kind, after = kind_of(row["kind"], row["name"]), {**row, "attributes": attributes}
+    data = {"reference": kind.reference(after)} if isinstance(kind, Nested) else row["data"]
+    design.know([{**after, "status": COMPLETE, "data": data}])
+
+
+def steps(
+    design: Design, held: Iterable[Row], found: Changes
+) -> Iterator[tuple[Row, Nested, dict[str, Any]]]:
+    """The same into `found`. It stops at each stack within that is changed in place, of which who looks into it may `foresee` more."""
     current = {row["name"]: row for row in held if not row["replaced"]}
-    found: dict[str, list[dict[str, Any]]] = {
-        name: [] for name in (UNCHANGED, UPDATED, REPLACED, ADDED, DELETED)
-    }
+    found |= {name: [] for name in (UNCHANGED, UPDATED, REPLACED, ADDED, DELETED)}
     for name in graphlib.TopologicalSorter(design.needs).static_order():
         target, kind, after = properties_of(design, name)
         row, told = (
             current.get(name),
             {"resource_name": name, "resource_type": design.resources[name].type},
         )
-        if row is None:
+        if row is None or row["action"] == INIT:
             found[ADDED].append({**told, "properties": shown(after)})
             continue
         check_external(target, row)
         told |= {"physical_resource_id": row["physical_id"], "resource_id": row["id"]}
-        other = kind.change(row["properties"], after)
-        is_same = row["kind"] == target and not is_broken(row) and REPLACE not in other.values()
+        is_same, other = fate(row, target, after, {})
         if row["physical_id"] and (action := design.restricted(name, other, is_same=is_same)):
             told["restricted"] = action  # the update fails there
         if not is_same:
             found[REPLACED].append({**told, "properties": shown(after), "because": sorted(other)})
             continue
-        attributes = kind.foretold(row["attributes"], after, other) if other else row["attributes"]
-        design.know([{**row, "attributes": attributes}])
-        found[UPDATED if other else UNCHANGED].append(
+        is_due = bool(other) or row["status"] == FAILED
+        attributes = row["attributes"] or ({} if row["status"] == COMPLETE else {LATER: True})
+        foresee(design, row, kind.foretold(attributes, after, other) if is_due else attributes)
+        found[UPDATED if is_due else UNCHANGED].append(
             {**told, "properties": shown(after), "because": sorted(other)}
         )
+        if is_due and isinstance(kind, Nested):
+            yield row, kind, after
     for name in current.keys() - design.resources.keys():
         row = current[name]
         found[DELETED].append(
@@ -68,4 +87,3 @@ def changes(design: Design, held: Iterable[Row]) -> dict[str, list[dict[str, Any
                 "physical_resource_id": row["physical_id"],
             }
         )
-    return found

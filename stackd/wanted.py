@@ -15,7 +15,15 @@ from core.rows import Row
 from stackd import graph, parameters
 from stackd.environment import Environment, is_template, merged
 from stackd.fault import ODD, TemplateFault
-from stackd.functions import NOTHING, UNKNOWN, Evaluate, Resolver, has_unknown, part_of
+from stackd.functions import (
+    NOTHING,
+    UNKNOWN,
+    Evaluate,
+    Resolver,
+    attributes_in,
+    has_unknown,
+    part_of,
+)
 from stackd.languages import dialect_of, facts_in, parsed
 from stackd.rights import Admins
 from stackd.template import Definition, Template, loaded, measure, nearest, policy_of
@@ -26,6 +34,7 @@ FAILURES = (
 )
 MEMBERS = "OS::members"  # another: what each resource within tells, by name
 REFERENCE = "OS::reference"  # among that: how others name it
+LATER = "OS::later"  # in a preview: it may tell by other names, too, when it has been changed
 CONSOLES = "console_urls"  # of a server: see `stackd.api.consoles`
 QUOTED_CHARS = 8  # by which a value is known
 Facts = Mapping[str, Any]  # of a stack, by the names of parameters that every template has
@@ -222,6 +231,16 @@ class Design:
         outputs = self.template.outputs.values()
         return {name for one in outputs for name in self._resources_in(one.value)}
 
+    @functools.cached_property
+    def asked_within(self) -> dict[str, set[str]]:
+        """By the names of stacks within: those of their resources that others here ask for, as `resource.NAME`."""
+        found: dict[str, set[str]] = {}
+        values = [[one.properties, one.metadata] for one in self.resources.values()]
+        for name, attribute in attributes_in(values):
+            if attribute.startswith("resource."):
+                found.setdefault(name, set()).add(attribute.split(".")[1])
+        return found
+
     def know(self, resources: Iterable[Row]) -> None:
         """These are there."""
         for row in resources:
@@ -315,6 +334,8 @@ class Design:
         found = self.known.get(name)
         if found is None:
             return UNKNOWN if name in self.resources else None
+        if LATER in found.attributes and not (path and path[0] in found.attributes):
+            return UNKNOWN
         failures = found.attributes.get(FAILURES, {})
         if path and path[0] in failures:
             raise TemplateFault(f"Error in {name} output {path[0]}: {failures[path[0]]}")
@@ -389,6 +410,11 @@ class Design:
 
     def output(self, name: str) -> Any:
         """What the stack tells under this name; None when its condition does not hold, and when it cannot be told: see `failures`."""
+        found = self.foreseen(name)
+        return None if has_unknown(found) else found
+
+    def foreseen(self, name: str) -> Any:
+        """The same with UNKNOWN where something is not known yet."""
         one = self.template.outputs[name]
         if one.condition is not None and not self.holds(one.condition, f"outputs.{name}.condition"):
             return None
@@ -401,4 +427,4 @@ class Design:
             why = f"it is not of the form that it must have ({error!r})"
             self.failures[name] = self.without_hidden(why)[:255]
             return None
-        return None if found is NOTHING or has_unknown(found) else found
+        return None if found is NOTHING else found

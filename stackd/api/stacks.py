@@ -82,10 +82,9 @@ BY_NAME = {  # operations that a path without the id leads to
 
 
 class _Change(NamedTuple):
-    """What a request makes of a stack: what is kept of it, what becomes of each resource, and what others will find."""
+    """What a request makes of a stack: what is kept of it, and what others will find."""
 
     wanted: Row
-    resources: dict[str, list[dict[str, Any]]]
     exported: dict[str, Any]
 
 
@@ -299,10 +298,10 @@ class Stacks:
                 {},
             )
             await constraints.check(task, design, before.parameters if before else None)
-            changes = await self._offload(preview.changes, design, held)
+            design.afresh(design.evaluate)
+            await self._offload(preview.changes, design, held)  # for what it refuses
             exported = await self._offload(design.exported)
-            changes = view.masked({"wanted": {"secrets": secrets_of(asked)}}, changes)
-            return _Change(await self._noted(call, asked, design), changes, exported)
+            return _Change(await self._noted(call, asked, design), exported)
         except TemplateFault as error:
             raise invalid(error) from None
 
@@ -314,16 +313,16 @@ class Stacks:
             row = await found(db, call)
             held = await stacks.resources_of(db, row["id"])
         change = await self._changed(call, row, held)
-        if call.query.flag("show_nested"):
-            try:
-                _, *within = await levels(self._service, {**row, "wanted": change.wanted}, Room())
-            except Refused as error:
-                raise invalid(error) from None
-            for inner, changes in within:
-                place = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
-                for what, several in view.masked(inner, changes).items():
-                    change.resources[what] += [one | place for one in several]
-        return {"resource_changes": change.resources}
+        try:
+            own_, *within = await levels(self._service, {**row, "wanted": change.wanted}, Room())
+        except Refused as error:
+            raise invalid(error) from None
+        told = view.masked(*own_)
+        for inner, changes in within if call.query.flag("show_nested") else ():
+            place = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
+            for what, several in view.masked(inner, changes).items():
+                told[what] += [one | place for one in several]
+        return {"resource_changes": told}
 
     async def update(self, call: Call) -> Answer:
         """Accept a change; what was wanted until now is kept, to go back to."""

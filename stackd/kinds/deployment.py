@@ -7,7 +7,7 @@ metadata address and have a secret, so that no guest needs credentials. See `sta
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 from core import rows
@@ -15,9 +15,11 @@ from core.database import Connection
 from core.errors import NotFound, Refused
 from core.rows import Row
 from stackd import configs, deployments, stacks
+from stackd.functions import UNKNOWN
 from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
 from stackd.kinds.nested import ResourceGroup
 from stackd.kinds.waiting import Handle
+from stackd.wanted import LATER
 
 ACTIONS = (stacks.CREATE, stacks.UPDATE, stacks.DELETE, stacks.SUSPEND, stacks.RESUME)
 NO_SIGNAL = "NO_SIGNAL"
@@ -157,6 +159,13 @@ class Deployment(Handle):
         columns = deployments.outcome((config or {}).get("outputs") or (), told)
         columns["updated_us"] = task.service.now_us()
         await rows.update(db, deployments.TABLE, row["id"], columns)
+
+    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
+        """The agent answers once more."""
+        del changed
+        if after["actions"] is not UNKNOWN and stacks.UPDATE not in after["actions"]:
+            return told
+        return dict.fromkeys(told, UNKNOWN) | {LATER: True}
 
     async def tell(self, task: Task) -> dict[str, Any]:
         """What the agent has said, by the names of outputs; null for those that it has left out."""

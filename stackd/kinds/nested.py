@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import itertools
 import re
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 import msgspec
@@ -23,11 +23,12 @@ from stackd.functions import RESULT_CHARS_MAX, UNKNOWN, attributes_in, weight
 from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Kind, Property, Task, fitted
 from stackd.languages import parsed
 from stackd.template import GUESS, VERSION, VERSIONS, loaded, section
-from stackd.wanted import FAILURES, MEMBERS, REFERENCE, Design, Wanted, secrets_of
+from stackd.wanted import FAILURES, LATER, MEMBERS, REFERENCE, Design, Wanted, secrets_of
 
 GROUP_MAX = 1000
 SOURCES = "OS::sources"  # a property of ours: by what files and environment are known
 FACADE = "OS::facade"  # another: what the stack within may ask of the resource that it is
+ASKED = "OS::asked"  # another: resources within of which those around it need to be told
 POLICY = "OS::update_policy"  # another: how many members of a group are made or changed at a time
 MEMBER = {"type": NEEDED_TEXT, "properties": Property("map"), "metadata": Property("map")}
 ROLLING, BATCH = "rolling_update", "batch_create"
@@ -186,6 +187,18 @@ class Nested(Kind):
             raise Refused("Failed", inner["reason"])
         return False
 
+    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
+        """Nothing, for who does not look into it."""
+        del after, changed
+        return dict.fromkeys(told.keys() - {FAILURES, MEMBERS}, UNKNOWN) | {LATER: True}
+
+    def foreseen(self, task: Task, design: Design) -> Row:
+        """What `tell` will say, of the design within as a preview has left it. Pure."""
+        values = {name: design.foreseen(name) for name in design.template.outputs}
+        told = {"stack_name": task.own_name(), "OS::stack_id": task.id, **values}
+        told["outputs"] = values
+        return told | {MEMBERS: _members(design)} if _asked(task) else told
+
     async def tell(self, task: Task) -> dict[str, Any]:
         """Its outputs, also each by its own name."""
         inner = await self.inner(task)
@@ -275,7 +288,7 @@ class File(Nested):
         given = {
             key: one
             for key, one in task.properties.items()
-            if one is not None and key not in {SOURCES, FACADE}
+            if one is not None and key not in {SOURCES, FACADE, ASKED}
         }
         return self._inside(task, loaded(files[name]), given)
 
@@ -354,6 +367,14 @@ class ResourceGroup(Nested):
             every = await stacks.resources_of(db, task.id)
         return [row for row in every if not row["replaced"]]
 
+    def foreseen(self, task: Task, design: Design) -> Row:
+        """See the base; what kinds of groups tell besides is not known when a member changes."""
+        members, before = _members(design), task.row["attributes"]
+        refs = {name: design.reference(name) for name in design.resources}
+        told = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
+        more = before if members == before.get(MEMBERS) else dict.fromkeys(before, UNKNOWN)
+        return {**more, **told, "removed_rsrc_list": sorted(_removed(task), key=int)}
+
     async def tell(self, task: Task) -> dict[str, Any]:
         """What stands for each, in their order, and what each tells."""
         held = sorted(await self.held(task), key=lambda row: int(row["name"]))
@@ -371,6 +392,13 @@ def _reference(row: Row) -> Any:
 def _told(row: Row) -> dict[str, Any]:
     """What a resource within tells whoever is around it."""
     return {**row["attributes"], REFERENCE: _reference(row)}
+
+
+def _members(design: Design) -> dict[str, Any]:
+    """The same for all that a design knows of."""
+    known = design.known.items()
+    told = {name: {**one.attributes, REFERENCE: one.reference} for name, one in known}
+    return {name: told.get(name, UNKNOWN) for name in design.resources}
 
 
 def _asked(task: Task) -> set[str]:

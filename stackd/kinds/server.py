@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import contextlib
 import json
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import partial
 from typing import Any, ClassVar, NamedTuple
@@ -495,6 +495,11 @@ class Server(ApiKind):
         if seen["status"] in self.failed:
             raise Refused("Failed", self.why(seen))
         return action == CHECK or seen["status"] == ACTED[action]
+
+    def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
+        """Other networks give other addresses."""
+        more = ("addresses", "first_address") if "networks" in changed else ()
+        return super().foretold(told, after, {*changed, *more})
 
     async def tell(self, task: Task) -> dict[str, Any]:
         """With its addresses in the forms that templates use."""

@@ -32,7 +32,7 @@ from stackd.kinds import (
     waiting,
 )
 from stackd.kinds.api import ApiKind
-from stackd.kinds.kind import Kind, Property, Task
+from stackd.kinds.kind import REPLACE, Kind, Property, Task
 from stackd.stacks import CHECK
 from stackd.template import nearest, section
 from stackd.wanted import CONSOLES, Design
@@ -122,6 +122,8 @@ def properties_of(design: Design, name: str) -> tuple[str, Kind, dict[str, Any]]
         kind.check(found, design.region)
     if isinstance(kind, nested.Nested):  # it changes with what it is made of, too
         found[nested.SOURCES] = design.sources
+        if asked := design.asked_within.get(name):
+            found[nested.ASKED] = sorted(asked)
         if definition.metadata or definition.deletion_policy != "Delete":
             metadata = design.value(definition.metadata, f"{place}.metadata")
             found[nested.FACADE] = {
@@ -192,6 +194,19 @@ def _check_attribute(design: Design, name: str, attribute: str, place: str) -> N
             f"The Referenced Attribute ({name} {attribute}) is incorrect.{nearest(attribute, told)}"
         )
         raise TemplateFault(text, place, kind="InvalidTemplateAttribute")
+
+
+def fate(
+    row: Row, target: str, after: Mapping[str, Any], live: Mapping[str, Any]
+) -> tuple[bool, dict[str, str]]:
+    """Whether a resource stays the same one, and which properties change: who previews and who does it ask here. Pure.
+
+    `live` is what has been found other than it was made.
+    """
+    if row["physical_id"] is None or row["kind"] != target:  # its properties say nothing
+        return False, {}
+    changes = kind_of(target, row["name"]).change({**row["properties"], **live}, after)
+    return not is_broken(row) and REPLACE not in changes.values(), changes
 
 
 def is_broken(row: Row) -> bool:

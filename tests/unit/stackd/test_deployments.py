@@ -99,6 +99,21 @@ def test_a_stack_waits_for_what_its_server_does(site: StackSite) -> None:
     assert site.stack("GET", "/software_configs").body["software_configs"] == []
 
 
+def test_a_preview_knows_that_a_server_answers_anew(site: StackSite) -> None:
+    """What is made of its answer is not said to stay."""
+
+    def made(word: str) -> dict[str, Any]:
+        found = template(input_values={"word": word})
+        told = {"get_attr": ["deployment", "result"]}
+        found["resources"]["user"] = resource("OS::Heat::SoftwareConfig", config=told)
+        return found
+
+    begun(site, made("a")).answer(result="a")
+    site.finish()
+    told = site.stack("PUT", f"{site.path()}/preview", {"template": made("b")}).body
+    assert [one["resource_name"] for one in told["resource_changes"]["replaced"]] == ["user"]
+
+
 def test_what_fails_in_a_server_fails_in_its_stack(site: StackSite) -> None:
     """With its exit status."""
     agent = begun(site, template())

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import json
 from pathlib import Path
 from random import Random
 from typing import Any
 
 import pytest
 
-from tests.stack_site import StackSite, resource, template_of
+from tests.compute_site import IMAGE, NETWORK
+from tests.stack_site import StackSite, for_test, resource, template_of
 
 NAMES = "abcdefg"
 UPDATES = 8
@@ -92,3 +94,116 @@ def test_what_is_changed_in_place_may_replace_another(
     replaced = [one for one, now in seen(site).items() if now[0] != before[one][0]]
     assert [one["resource_name"] for one in told["resource_changes"]["replaced"]] == replaced
     assert replaced == ["told"]
+
+
+def foretold(site: StackSite, made: dict[str, Any], **more: Any) -> dict[str, str]:
+    """What a preview says of each resource, once the update has shown that it replaces just those."""
+    body, before = {"template": made, **more}, seen(site)
+    reply = site.stack("PUT", f"{site.path()}/preview", body)
+    assert reply.status == 200, reply
+    told = reply.body["resource_changes"]
+    said = {one["resource_name"]: how for how, some in told.items() for one in some}
+    shown = site.change(made, **more)
+    assert shown["stack_status"] == "UPDATE_COMPLETE", shown["stack_status_reason"]
+    after = seen(site)
+    others = {name for name, (one, _) in before.items() if one and after[name][0] != one}
+    assert others == {name for name, how in said.items() if how == "replaced"}
+    return said
+
+
+def within(**outputs: Any) -> str:
+    return json.dumps(template_of(outputs, inner=for_test(value="x")))
+
+
+SERVER = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
+STACK, GROUP = "OS::Heat::Stack", "OS::Heat::ResourceGroup"
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "path"),
+    [
+        (*(resource(GROUP, resource_def=for_test(), count=n) for n in (1, 2)), ["refs"]),
+        (*(resource(STACK, template=within(word=one)) for one in "ab"), ["outputs", "word"]),
+        (
+            resource("OS::Nova::Server", **SERVER),
+            resource("OS::Nova::Server", **SERVER | {"networks": [{"network": NETWORK}] * 2}),
+            ["addresses"],
+        ),
+    ],
+    ids=["group", "stack", "server"],
+)
+def test_what_is_told_only_after_a_change_may_replace_another(
+    site: StackSite, before: Any, after: Any, path: list[str]
+) -> None:
+    told = resource(TEXT, options={"all": {"get_attr": ["first", *path]}})
+    named = resource(TEXT, config={"get_resource": "first"})
+    site.make(template_of(first=before, told=told, named=named))
+    said = foretold(site, template_of(first=after, told=told, named=named))
+    assert said == {"first": "updated", "told": "replaced", "named": "unchanged"}
+
+
+def test_who_asks_for_what_stays_within_stays(site: StackSite) -> None:
+    """Although all stacks within are changed when any file is."""
+    told = {"OS::stack_id": {"get_resource": "inner"}, "word": {"get_attr": ["inner", "output"]}}
+    asked = {
+        "named": {"get_resource": "first"},
+        "word": {"get_attr": ["first", "word"]},
+        "member": {"get_attr": ["first", "resource.inner.output"]},
+        "refs": {"get_attr": ["group", "refs"]},
+        "words": {"get_attr": ["group", "word"]},
+    }
+    users = {name: resource(TEXT, options={"all": one}) for name, one in asked.items()}
+    group = resource(GROUP, resource_def=resource("a.yaml"), count=2)
+    made = template_of(first=resource("a.yaml"), group=group, **users)
+    site.make(made, files={"a.yaml": within(**told)})
+    said = foretold(site, made, files={"a.yaml": within(**told), "other": "text"})
+    assert {said[name] for name in asked} == {"unchanged"}
+    other = template_of(told, inner=for_test(value="y", update_replace=True))
+    said = foretold(site, made, files={"a.yaml": json.dumps(other)})
+    assert {said[name] for name in asked} == {"replaced"}
+
+
+def test_an_output_that_is_new_within_may_be_needed_at_once(site: StackSite) -> None:
+    site.make(template_of(first=resource("a.yaml")), files={"a.yaml": within()})
+    user = resource("OS::Heat::Value", value={"get_attr": ["first", "word"]})
+    made = template_of(first=resource("a.yaml"), user=user)
+    assert foretold(site, made, files={"a.yaml": within(word="a")})["user"] == "added"
+
+
+def test_a_resource_within_may_be_asked_for_later(site: StackSite) -> None:
+    files = {"a.yaml": within()}
+    site.make(template_of(first=resource("a.yaml")), files=files)
+    user = resource("OS::Heat::Value", value={"get_attr": ["first", "resource.inner.output"]})
+    foretold(site, template_of(first=resource("a.yaml"), user=user), files=files)
+    assert site.resources()["user"]["attributes"]["value"] == "x"
+
+
+def test_who_names_what_has_failed_of_a_change_stays(site: StackSite) -> None:
+    named = resource(TEXT, config={"get_resource": "first"})
+    site.make(template_of(first=for_test(), named=named))
+    site.change(template_of(first=for_test(fail=True), named=named))
+    said = foretold(site, template_of(first=for_test(), named=named))
+    assert said == {"first": "updated", "named": "unchanged"}
+
+
+def test_a_server_takes_the_place_of_another_type(site: StackSite) -> None:
+    site.make(template_of(first=resource("OS::Heat::None")))
+    made = template_of(first=resource("OS::Nova::Server", **SERVER))
+    assert foretold(site, made) == {"first": "replaced"}
+
+
+def test_what_a_hook_holds_is_still_to_be_added(site: StackSite) -> None:
+    made = template_of(first=resource("OS::Nova::Server", **SERVER), second=for_test())
+    hooks = {"resource_registry": {"resources": {"*": {"hooks": "pre-create"}}}}
+    site.stack("POST", "/stacks", {"stack_name": "one", "template": made, "environment": hooks})
+    site.look()
+    assert foretold(site, made) == {"first": "added", "second": "added"}
+
+
+def test_functions_that_were_not_too_much_are_not_in_an_update(site: StackSite) -> None:
+    """Its template is worked out more than once."""
+    large = resource("OS::Heat::None", text={"list_join": ["", [{"get_param": "text"}] * 12]})
+    made = template_of(first=large) | {"parameters": {"text": {"type": "string"}}}
+    given = {"text": "x" * 100_000}
+    assert site.make(made, parameters=given)["stack_status"] == "CREATE_COMPLETE"
+    assert foretold(site, made, parameters=given) == {"first": "unchanged"}
