@@ -83,8 +83,9 @@ def demo(
     supervisor = ensure_running(installation, object_port, api_port, detach=not remain)
     try:
         if part == "stack":
-            if guests_run(installation):
-                asyncio.run(show_stack(installation))
+            if not guests_run(installation):
+                raise Refused("NoServers", "this demo needs servers, and this cloud runs none")
+            asyncio.run(show_stack(installation))
         else:
             asyncio.run(show(installation, near_variables(installation), tree or default_tree()))
             if guests_run(installation):

@@ -176,10 +176,9 @@ class StackDemo:
 
         async def gone() -> bool | None:
             try:
-                shown = (await self._cloud.call("GET", self._path))["stack"]
+                return True if await self._done("DELETE") else None
             except NotFound:
                 return True
-            return True if shown["stack_status"] == "DELETE_COMPLETE" else None
 
         with step("removed, with everything in it"):
             await self._cloud.call("DELETE", self._path)

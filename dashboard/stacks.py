@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from typing import Any
 from urllib.parse import quote, urlencode
 
@@ -41,14 +42,14 @@ def _path(name: str) -> str:
 
 
 def given_parameters(text: str) -> dict[str, str]:
-    """Lines of `name: value` or `name=value`. Pure."""
+    """Lines of `name: value` or `name=value`. Raises Refused for any other. Pure."""
     found = {}
-    for line in text.splitlines():
-        for sign in (":", "="):
-            name, is_there, value = line.partition(sign)
-            if is_there and name.strip():
-                found[name.strip()] = value.strip()
-                break
+    for number, line in enumerate(text.splitlines(), 1):
+        name, *value = (one.strip() for one in re.split("[:=]", line, maxsplit=1))
+        if name and value:
+            found[name] = value[0]
+        elif name or value:
+            raise Refused("NoParameter", f"Line {number} of the parameters is not name: value.")
     return found
 
 
@@ -77,13 +78,13 @@ async def new_stack(visit: Visit, message: str = "") -> Response:
 
 async def make_stack(visit: Visit) -> Response:
     """Make what the template says, or say what is wrong in it."""
-    body = {
+    body: dict[str, Any] = {
         "stack_name": visit.field("name"),
         "template": visit.field("template"),
-        "parameters": given_parameters(visit.field("parameters")),
         "disable_rollback": not visit.field("rollback"),
     }
     try:
+        body["parameters"] = given_parameters(visit.field("parameters"))
         made = await ask(visit, "POST", "/stacks", body)
     except Refused as error:
         if error.code == "LogIn":
@@ -121,10 +122,11 @@ async def stack(visit: Visit, message: str = "", changes: Any = None) -> Respons
 async def act(visit: Visit) -> Response:
     """See what a template would change, or change it; stop what is being changed."""
     action, path = visit.place["action"], _path(visit.place["stack"])
-    body: dict[str, Any] = {"parameters": given_parameters(visit.field("parameters"))}
+    body: dict[str, Any] = {}
     if visit.field("template"):
         body["template"] = visit.field("template")
     try:
+        body["parameters"] = given_parameters(visit.field("parameters"))
         if action == "preview":
             found = await ask(visit, "PATCH", f"{path}/preview", body)
             return await stack(visit, changes=found["resource_changes"])

@@ -241,6 +241,18 @@ class Design:
                 found.setdefault(name, set()).add(attribute.split(".")[1])
         return found
 
+    def check_outputs(self) -> None:
+        """Raise TemplateFault for one that asks for an attribute of a resource that is not in the template."""
+        for name, one in self.template.outputs.items():
+            place = f"outputs.{name}"
+            if all(asked in self.template.resources for asked, _ in attributes_in(one.value)):
+                continue
+            if one.condition is None or self.holds(one.condition, f"{place}.condition"):
+                try:
+                    self.value(one.value, place)  # it may stand in a branch that is not taken
+                except TemplateFault as error:
+                    raise TemplateFault(error.message, place, kind=error.code) from None
+
     def know(self, resources: Iterable[Row]) -> None:
         """These are there."""
         for row in resources:

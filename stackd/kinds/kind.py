@@ -318,7 +318,7 @@ def fitted(one: Property, value: Any, place: str) -> Any:
         return UNKNOWN
     found = _converted(one.kind, value)
     if found is None:
-        raise TemplateFault(f"Value '{value!r:.80}' is not {WORDS[one.kind]}", place)
+        raise TemplateFault(f"Value '{value!s:.80}' is not {WORDS[one.kind]}", place)
     if one.kind == "list" and (one.allowed or one.parts):
         item = Property("map" if one.parts else "text", allowed=one.allowed, parts=one.parts)
         return [fitted(item, part, f"{place}[{at}]") for at, part in enumerate(found)]

@@ -178,6 +178,7 @@ def check(design: Design, borne: Collection[str] = ()) -> dict[str, str]:
                 raise TemplateFault(f"{CONSOLES} hold for minutes: outputs alone have them", place)
             if name in design.resources and name not in found:
                 _check_attribute(design, name, attribute, place)
+    design.check_outputs()
     return found
 
 

@@ -54,3 +54,13 @@ def test_a_stack_by_the_console_alone(site: ConsoleSite) -> None:
     assert "app" in person.post("/console/stacks/delete", stack=name).text
     person.post("/console/stacks/delete", stack=name, sure="yes")
     person.until("/console/stacks", "No stacks in demo yet")
+
+
+def test_nothing_that_was_typed_is_lost(site: ConsoleSite) -> None:
+    """A value may hold either sign; a line without one is said, and so is why an output is not told."""
+    person = Person(site, "demo", "demo")
+    template = f"{TEMPLATE}  other: {{value: {{get_param: wrod}}}}\n"
+    wrong = person.post("/console/stacks", name="app", template=template, parameters="\nword two")
+    assert "Line 2 of the parameters" in wrong.main
+    made = person.post("/console/stacks", name="app", template=template, parameters="word=a://b")
+    assert "did you mean word" in person.until(urlsplit(made.url).path, "a://b").text

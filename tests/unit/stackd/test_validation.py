@@ -81,3 +81,11 @@ def test_all_that_a_parameter_says_is_told(site: StackSite) -> None:
     reply = site.stack("POST", "/validate", {"template": template_of() | {"parameters": declared}})
     told = {"Step": 2, "Offset": 0, "Tags": ["x"], "ConstraintDescription": "Even. Not below 0."}
     assert told.items() <= reply.body["Parameters"]["n"].items()
+
+
+def test_an_output_asks_resources_that_there_are(site: StackSite) -> None:
+    asked = {"get_attr": ["frist", "output"]}
+    status, why = judged(site, "/stacks", template_of({"word": asked}, first=for_test()))
+    assert status == 400
+    assert why.startswith("outputs.word")
+    assert "did you mean first" in why
