@@ -28,7 +28,7 @@ TIMEOUT_MIN = 60
 WAVES_US = 1_000_000  # after which a look begins no further wave: what it has read is old by then
 LEFT = "Who keeps this stack has no role in its project any more: a member who updates or deletes it takes it over."
 ASKED = ("revision", "action", "status")
-STATE = sa.select(stacks.TABLE.c[ASKED]).where(stacks.TABLE.c.id == sa.bindparam("stack_id"))
+STATE = sa.select(*stacks.TABLE.c[ASKED]).where(stacks.TABLE.c.id == sa.bindparam("stack_id"))
 
 
 class Superseded(Exception):
