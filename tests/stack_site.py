@@ -247,6 +247,12 @@ class StackSite(ComputeSite):
         super().begin_anew()
         self.stack_worker = worker_of(self.stackd)
 
+    def pass_time(self, seconds: int) -> None:
+        """Hosts have gone on reporting meanwhile; else they would count as down."""
+        self.env.advance(seconds)
+        for name in self.agents:
+            self.report(name)
+
     def finish(self, looks: int = 100) -> None:
         """Until no stack is being worked on; time flies for those that wait."""
         for number in range(looks):
@@ -254,9 +260,7 @@ class StackSite(ComputeSite):
                 self.run(self.stack_worker.run_until_idle())
                 return
             self.settle()
-            self.env.advance(min(300, 1 << number // 4))
-            for name in self.agents:  # they have gone on reporting meanwhile
-                self.report(name)
+            self.pass_time(min(300, 1 << number // 4))
         raise AssertionError("a stack is still being worked on")
 
 

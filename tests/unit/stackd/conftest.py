@@ -23,6 +23,7 @@ def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StackSite]
 
 @pytest.fixture
 def site(shared_site: StackSite) -> Iterator[StackSite]:
+    shared_site.pass_time(60)  # however long ago the last test was
     yield shared_site
     shared_site.clear()
 

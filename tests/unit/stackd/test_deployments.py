@@ -62,7 +62,7 @@ def begun(site: StackSite, made: dict[str, Any]) -> Agent:
     for _ in range(50):
         site.look()
         site.settle()
-        site.env.advance(1)
+        site.pass_time(1)
         server_id = site.resources()["server"]["physical_resource_id"]
         if server_id and Agent(site, server_id).work():
             break
