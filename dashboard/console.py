@@ -97,6 +97,7 @@ PAGES: dict[tuple[str, str], Page] = {
     ("POST", "/servers/delete"): servers.delete,
     ("GET", "/server/{server}"): servers.server,
     ("GET", "/server/{server}/screen"): servers.screen,
+    ("GET", "/server/{server}/serial"): servers.serial,
     ("GET", "/server/{server}/measurements"): measurements.server,
     ("POST", "/server/{server}/{action}"): servers.act,
     ("GET", "/volumes"): volumes.volumes,

@@ -235,17 +235,21 @@ async def _open_to_outside(visit: Visit, server_id: str, network_id: str) -> Non
     checked(NETWORK, await visit.ask("POST", "/network/v2.0/floatingips", {"floatingip": wanted}))
 
 
+async def _last_words(visit: Visit, server_id: str) -> str:
+    """What a server has last written to its serial line, or why nobody can tell."""
+    wanted = {"os-getConsoleOutput": {"length": LINES}}
+    try:
+        log = (await _ask(visit, "POST", f"/servers/{server_id}/action", wanted))["output"]
+    except RingstackError as error:
+        log = error.message
+    return CONTROLS.sub("", log[-LOG_CHARS:])
+
+
 async def server(visit: Visit, private_key: str = "") -> Response:
     """One server; its last words are left out when nobody can tell them."""
     server_id = quote(visit.place["server"], safe="")
     found = (await _ask(visit, "GET", f"/servers/{server_id}"))["server"]
-    log = ""
-    if found["status"] in {"ACTIVE", "SHUTOFF"}:
-        wanted = {"os-getConsoleOutput": {"length": LINES}}
-        try:
-            log = (await _ask(visit, "POST", f"/servers/{server_id}/action", wanted))["output"]
-        except RingstackError as error:
-            log = error.message
+    log = await _last_words(visit, server_id) if found["status"] in {"ACTIVE", "SHUTOFF"} else ""
     path = f"/volume/v3/{visit.session.project_id}/volumes/detail?limit={ROWS_MAX}"
     volumes = checked(VOLUMES, await visit.ask("GET", path)).body["volumes"]
     ports = [one for some in found["addresses"].values() for one in some]
@@ -264,7 +268,7 @@ async def server(visit: Visit, private_key: str = "") -> Response:
         door=addresses_of(found)[0][0] if is_open else "",
         disks=disks_of(found, volumes, leaving_of(visit)),
         free=[one for one in volumes if one["status"] == "available"],
-        log=CONTROLS.sub("", log[-LOG_CHARS:]),
+        log=log,
         private_key=private_key,
         place=server_url(found["id"]),
     )
@@ -290,11 +294,28 @@ async def act(visit: Visit) -> Response:
     return access.led(server_url(server_id))
 
 
+async def _console_url(visit: Visit, protocol: str, kind: str) -> str:
+    wanted = {"remote_console": {"protocol": protocol, "type": kind}}
+    path = f"/servers/{quote(visit.place['server'], safe='')}/remote-consoles"
+    return str((await _ask(visit, "POST", path, wanted))["remote_console"]["url"])
+
+
 async def screen(visit: Visit) -> Response:
     """Lead the browser to the server's screen."""
-    wanted = {"remote_console": {"protocol": "vnc", "type": "novnc"}}
-    path = f"/servers/{quote(visit.place['server'], safe='')}/remote-consoles"
-    return access.led((await _ask(visit, "POST", path, wanted))["remote_console"]["url"])
+    return access.led(await _console_url(visit, "vnc", "novnc"))
+
+
+async def serial(visit: Visit) -> Response:
+    """A terminal on the server's serial line, which goes on from its last words."""
+    server_id = quote(visit.place["server"], safe="")
+    found = (await _ask(visit, "GET", f"/servers/{server_id}"))["server"]
+    line = log = ""
+    if found["status"] == "ACTIVE":
+        line, log = await asyncio.gather(
+            _console_url(visit, "serial", "serial"), _last_words(visit, server_id)
+        )
+    shown = {"server": found, "state": state_of(found), "place": server_url(found["id"])}
+    return await show(visit, "serial.html", line=line, log=log, **shown)
 
 
 async def delete(visit: Visit) -> Response:
