@@ -2,17 +2,112 @@
 
 from __future__ import annotations
 
+import importlib
+import os
+from typing import Any
+
 import pytest
 
+from tests.dashboard import browser
+from tests.dashboard.test_browser import VIEWS
 from tests.dashboard.test_machines import until
 from tests.dashboard.visitor import Visitor
 from tests.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
+WRITTEN = {  # by a guest, and the lines that it makes
+    "abc\rx\r\n\ty\b\bz": ["xbc", "       zy"],
+    "abcd\x1b[2D\x1b[K": ["ab"],
+    "abcd\b\b\x1b[1K": ["   d"],
+    "abcd\x1b[2K\rx": ["x"],
+    "abcd\x1b[2G\x1b[P\x1b[2@x\x1b[2Cy": ["ax cy"],
+    "a\x1b[?25l\x1b[6n\x1b(B\x1b7\x1bPq\x1b\\\0\x07\x9bb": ["ab"],
+    "\x1b]0;without an end\nseen": ["", "seen"],
+    "\x1b[999999999Cxy": [" " * 999 + "x", "y"],
+}
+LINES = """async (several) => {
+    const { Terminal } = await import(document.querySelector("script[type=module]").src);
+    return several.map((text) => {
+        const terminal = new Terminal();
+        for (const one of text) terminal.write(one);
+        return [...terminal.ended, terminal.line.join("")];
+    });
+}"""
 
 
-def test_a_server_by_the_console_alone(guests: RunningCloud) -> None:
-    """It starts, is reached from outside, has a screen and a disk more, stops, starts and goes."""
+def type_into(page: Any) -> None:
+    """Lines are edited, called back, broken off and pasted; markup stays text, and the keyboard finds out again."""
+    keys, shown = page.keyboard, page.get_by_role("log")
+
+    def run(line: str, answer: str) -> None:
+        keys.type(line)
+        keys.press("Enter")
+        shown.filter(has_text=answer).wait_for()
+
+    page.get_by_text("Connected", exact=True).wait_for()
+    shown.filter(has_text="login:").wait_for()
+    keys.type("echo $((6 * 8x))")
+    for key in ("ArrowLeft", "ArrowLeft", "Backspace", "Backspace"):
+        keys.press(key)
+    run("7", "echo $((6 * 7)) 42")
+    keys.press("ArrowUp")
+    run(" again", "42 again")
+    run("echo $((1 + 1))nd; sleep 999", "2nd")
+    keys.press("Control+c")
+    keys.type("hostn\t")
+    run("| tr a-z A-Z", "WEB")
+    paste = r"printf '\33[31m\74img src=x onerror=alert(1)> é\33]0;title\7\33[0m!\n'"
+    page.evaluate("text => navigator.clipboard.writeText(text)", paste)
+    keys.press("Control+v")
+    run("", "<img src=x onerror=alert(1)> é!")
+    assert shown.locator("img").count() == 0
+    for way in (["Shift+Tab"], ["Escape", "Tab"]):
+        shown.click()
+        assert page.evaluate("document.activeElement.tagName") == "TEXTAREA"
+        for key in way:
+            keys.press(key)
+        assert page.evaluate("document.activeElement.tagName") != "TEXTAREA"
+
+
+def look_at(page: Any) -> None:
+    """In both themes and at three widths nothing overflows, and axe finds nothing."""
+    axe = importlib.import_module("axe_playwright_python.sync_playwright").Axe()
+    for width, scheme in VIEWS:
+        page.set_viewport_size({"width": width, "height": 900})
+        page.emulate_media(color_scheme=scheme)
+        if pictures := os.environ.get("RINGSTACK_PICTURES"):
+            page.screenshot(path=f"{pictures}/serial-{width}-{scheme}.png")
+        assert page.evaluate("document.documentElement.scrollWidth - innerWidth") == 0
+        assert [one["id"] for one in axe.run(page).response["violations"]] == []
+
+
+def use_serial_line(chromium: Any, cloud: RunningCloud, visitor: Visitor, place: str) -> None:
+    """Until the server is stopped."""
+    with chromium.new_context(permissions=["clipboard-read", "clipboard-write"]) as context:
+        complaints = browser.watch(context, cloud)
+        page = browser.logged_in(context, cloud)
+        page.set_default_timeout(120_000)
+        page.goto(browser.site_of(cloud) + place)
+        page.get_by_role("link", name="Serial console").click()
+        type_into(page)
+        look_at(page)
+        lines = page.evaluate(LINES, list(WRITTEN))
+        assert dict(zip(WRITTEN, lines, strict=True)) == WRITTEN
+        page.reload()
+        page.get_by_text("Connected", exact=True).wait_for()
+        page.keyboard.type("\nseq 2500; echo $((1 + 2))rd\n")
+        shown = page.get_by_role("log").filter(has_text="2500 3rd")
+        assert shown.text_content().count("\n") == 2000
+        visitor.post(f"{place}/stop")
+        page.get_by_text("The line has ended").wait_for()
+        until(lambda: visitor.get(place), "Stopped")
+        page.get_by_role("link", name="Connect again").click()
+        page.get_by_text("This one: stopped").wait_for()
+    assert complaints == []
+
+
+def test_a_server_by_the_console_alone(guests: RunningCloud, chromium: Any) -> None:
+    """It starts, is reached from outside, has a screen, a serial console and a disk more, stops, starts and goes."""
     visitor = Visitor(guests)
     visitor.log_in("admin", guests.env["OS_PASSWORD"])
     form = visitor.get("/console/servers/new")
@@ -37,8 +132,7 @@ def test_a_server_by_the_console_alone(guests: RunningCloud) -> None:
     until(lambda: visitor.get("/console/volumes"), "data in-use")
     visitor.post(f"/console/volume/{data}/detach", server=server)
     until(lambda: visitor.get("/console/volumes"), "data available")
-    visitor.post(f"{place}/stop")
-    until(lambda: visitor.get(place), "Stopped")
+    use_serial_line(chromium, guests, visitor, place)
     visitor.post(f"{place}/start")
     until(lambda: visitor.get(place), "Running")
     visitor.post("/console/servers/delete", server=[server], sure="yes")
