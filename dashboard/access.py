@@ -11,6 +11,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.http_message import Request, Response
+from dashboard.services import absent_from
 from dashboard.session import Session
 from dashboard.visit import PREFIX, Reply, Visit, checked, reason_of
 
@@ -73,7 +74,7 @@ async def session_of(visit: Visit, token: str) -> Session | None:
     if not token or not token.isascii():
         return None
     shown = {"x-auth-token": token, "x-subject-token": token}
-    reply = await visit.ask("GET", f"{TOKENS}?nocatalog", headers=shown)
+    reply = await visit.ask("GET", TOKENS, headers=shown)
     return _session(token, reply) if reply.status == 200 else None
 
 
@@ -82,7 +83,8 @@ def _session(token: str, reply: Reply) -> Session:
     project = told.get("project") or {"id": "", "name": ""}
     user, roles = told["user"], tuple(one["name"] for one in told.get("roles", []))
     place = project["id"], project["name"], user["domain"]["id"]
-    return Session(token, user["id"], user["name"], *place, roles)
+    absent = absent_from(told["catalog"]) if project["id"] else frozenset()
+    return Session(token, user["id"], user["name"], *place, roles, absent)
 
 
 async def log_in(visit: Visit) -> tuple[Session | None, dict[str, str]]:

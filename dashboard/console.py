@@ -14,6 +14,7 @@ from urllib.parse import quote, unquote, urlencode
 
 import msgspec
 
+from core.api.app import uuid_text
 from core.errors import NotFound, Refused, RingstackError
 from core.http_message import BodyTruncated, Request, Response
 from dashboard import (
@@ -49,6 +50,7 @@ from dashboard import (
     why,
 )
 from dashboard.page import asset, bare, pack, show
+from dashboard.services import lacking
 from dashboard.visit import PREFIX, Site, Visit
 
 log = logging.getLogger("ringstack.console")
@@ -195,6 +197,7 @@ class Console:
     async def handle(self, request: Request) -> Response:
         """Answer a request of a browser."""
         visit = Visit(self._site, request, {})
+        request_id = request.context["id"] = f"req-{uuid_text(self._site.env)}"
         try:
             response = await self._answer(visit)
         except BodyTruncated:
@@ -202,11 +205,12 @@ class Console:
         except RingstackError as error:
             response = await self._failed(visit, error)
         except Exception:
-            log.exception("%s %s failed", request.method, request.path)
-            text = b"The console failed at this page; its log says why.\n"
+            log.exception("%s %s failed (%s)", request.method, request.path, request_id)
+            text = f"The console failed at this page; its log says why ({request_id}).\n".encode()
             response = Response(500, [("Content-Type", "text/plain")], text)
         response.headers += [
             ("Content-Security-Policy", POLICY.format(source_of(visit.object_site))),
+            ("x-openstack-request-id", request_id),
             ("X-Content-Type-Options", "nosniff"),
             ("Referrer-Policy", "same-origin"),
             ("Cross-Origin-Resource-Policy", "same-origin"),
@@ -263,6 +267,8 @@ class Console:
         page, visit.place = page_of(method, path)
         if not session.project_id and not path.startswith(WITHOUT_PROJECT):
             return await show(visit, "nowhere.html")
+        if kinds := lacking(path, session.absent):
+            return await show(visit, "absent.html", 404, kinds=kinds)
         return await page(visit)
 
     async def _log_in(self, visit: Visit) -> Response:
@@ -310,8 +316,9 @@ class Console:
         status = 404 if missing else 400 if isinstance(error, Refused) else 503
         if error.code == "OtherProject":
             status = 409
+        shown = {"error": error, "missing": missing, "answers": getattr(error, "__notes__", ())}
         try:
-            return await show(visit, "failure.html", status, error=error, missing=missing)
+            return await show(visit, "failure.html", status, **shown)
         except RingstackError:  # not logged in, or nobody answers
             text = f"{error.message}\n".encode()
             return Response(status, [("Content-Type", "text/plain; charset=utf-8")], text)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, NamedTuple
 
 from core.errors import RingstackError
@@ -61,12 +61,12 @@ class Limit(NamedTuple):
 
 
 async def overview(visit: Visit) -> Response:
-    """Everything that answers; the rest is named."""
+    """Everything that answers; the rest is named, unless the catalog does not have it."""
     silent: list[str] = []
 
-    async def tried(work: Awaitable[Any]) -> Any:
+    async def tried(page: str, work: Callable[[], Awaitable[Any]]) -> Any:
         try:
-            return await work
+            return await work() if visit.session.offers(page) else None
         except RingstackError as error:
             if error.code == "LogIn":
                 raise
@@ -79,10 +79,12 @@ async def overview(visit: Visit) -> Response:
 
     is_admin = visit.session.is_admin
     account, compute, volumes, cloud = await asyncio.gather(
-        tried(visit.objects("HEAD")),
-        tried(_limits(visit, "The compute service", "/compute/v2.1/limits")),
-        tried(_limits(visit, "The volume service", "/volume/v3/limits")),
-        tried(ask(visit, "GET", f"/health?slices={SLICES}") if is_admin else nothing()),
+        tried("buckets", lambda: visit.objects("HEAD")),
+        tried("servers", lambda: _limits(visit, "The compute service", "/compute/v2.1/limits")),
+        tried("volumes", lambda: _limits(visit, "The volume service", "/volume/v3/limits")),
+        tried("ring", lambda: ask(visit, "GET", f"/health?slices={SLICES}"))
+        if is_admin
+        else nothing(),
     )
     limits = limits_of(account, compute or {}, volumes or {})
     disks = disks_of(cloud["ring"]["devices"]) if cloud else []

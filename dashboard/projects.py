@@ -48,6 +48,7 @@ RESOURCES = {
     ),
     "Objects": (Resource("bytes", "Size of objects", "GB", GB),),
 }
+PAGE_OF = {"Servers": "servers", "Volumes": "volumes", "Networks": "networks", "Objects": "buckets"}
 
 
 class Limit(NamedTuple):
@@ -174,8 +175,9 @@ async def limits(visit: Visit, message: str = "") -> Response:
         reply = await visit.ask("GET", f"/identity/v3/projects/{quote(project_id, safe='')}")
         project = checked(SERVICE, reply).body["project"]
         shown = {"projects": []}  # no choice at the foot: a page asks six times at most
-    found = await asyncio.gather(*(_limits(visit, project["id"], service) for service in RESOURCES))
-    sections = dict(zip(RESOURCES, found, strict=True))
+    there = [service for service in RESOURCES if session.offers(PAGE_OF[service])]
+    found = await asyncio.gather(*(_limits(visit, project["id"], service) for service in there))
+    sections = dict(zip(there, found, strict=True))
     return await show(
         visit,
         "limits.html",

@@ -16,7 +16,7 @@ from core.api.client import Reply
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from core.s3_signature import Account, path_of, signed_url
 from dashboard.session import Session
-from dashboard.visit import Visit, checked
+from dashboard.visit import Visit, checked, noted
 
 HOST = "localhost"  # below which buckets are parts of the path
 LIFE_S = 60
@@ -141,7 +141,7 @@ class Bucket:
         told = {"Host": HOST, **(headers or {})}
         reply = await site.objects.call(method, target, body, headers=told)
         if reply.status >= 300:
-            raise _refusal(reply)
+            raise noted(_refusal(reply), reply.headers)
         return reply
 
     async def claim(self) -> None:

@@ -128,6 +128,8 @@ async def first_port(visit: Visit, server_id: str) -> str:
 
 async def server_names(visit: Visit) -> dict[str, str]:
     """Names of the project's servers by id, a thousand of them."""
+    if not visit.session.offers("servers"):
+        return {}
     found = await _ask(visit, "GET", "/servers?limit=1000")
     return {one["id"]: one["name"] for one in found["servers"]}
 
@@ -137,19 +139,35 @@ def server_url(server_id: str) -> str:
     return f"{PREFIX}/server/{quote(server_id, safe='')}"
 
 
+async def _is_hostless(visit: Visit) -> bool:
+    """No host takes a server: there is none, or all are disabled. Who is not told may try."""
+    reply = await visit.ask("GET", f"{TOP}/os-availability-zone", headers=VERSION)
+    return reply.status == 200 and not any(
+        one["zoneState"]["available"] for one in reply.body["availabilityZoneInfo"]
+    )
+
+
 async def servers(visit: Visit) -> Response:
     """All servers of the project, a hundred at a time."""
     after = visit.query.get("after", "")
     marker = f"&marker={quote(after, safe='')}" if after else ""
-    found = await _ask(visit, "GET", f"/servers/detail?limit={ROWS_MAX}{marker}")
+    found, hostless = await asyncio.gather(
+        _ask(visit, "GET", f"/servers/detail?limit={ROWS_MAX}{marker}"), _is_hostless(visit)
+    )
     rows = [(one, state_of(one), addresses_of(one)[:1]) for one in found["servers"]]
     more = rows[-1][0]["id"] if "servers_links" in found else ""
     passing = any(state.passing for _, state, _ in rows)
-    return await show(visit, "servers.html", rows=rows, more=more, passing=passing)
+    return await show(
+        visit, "servers.html", rows=rows, more=more, passing=passing, hostless=hostless
+    )
 
 
 async def new_server(visit: Visit, message: str = "") -> Response:
-    """The form, with what there is to choose from."""
+    """The form, with what there is to choose from; none where it could only fail."""
+    if await _is_hostless(visit):
+        return await show(
+            visit, "new-server.html", 400 if message else 200, message=message, hostless=True
+        )
     flavors, keys, networks, images = await asyncio.gather(
         _ask(visit, "GET", "/flavors/detail"),
         _ask(visit, "GET", "/os-keypairs"),
@@ -162,6 +180,8 @@ async def new_server(visit: Visit, message: str = "") -> Response:
         "new-server.html",
         400 if message else 200,
         message=message,
+        hostless=False,
+        projects=[],  # no choice at the foot: a page asks six times at most
         flavors=sorted(flavors["flavors"], key=lambda one: (one["ram"], one["vcpus"])),
         keys=[one["keypair"]["name"] for one in keys["keypairs"]],
         networks=[one for one in known if not one["router:external"]],
@@ -251,11 +271,13 @@ async def server(visit: Visit, private_key: str = "") -> Response:
     found = (await _ask(visit, "GET", f"/servers/{server_id}"))["server"]
     log = await _last_words(visit, server_id) if found["status"] in {"ACTIVE", "SHUTOFF"} else ""
     path = f"/volume/v3/{visit.session.project_id}/volumes/detail?limit={ROWS_MAX}"
-    volumes = checked(VOLUMES, await visit.ask("GET", path)).body["volumes"]
+    volumes: list[dict[str, Any]] = []
+    if visit.session.offers("volumes"):
+        volumes = checked(VOLUMES, await visit.ask("GET", path)).body["volumes"]
     ports = [one for some in found["addresses"].values() for one in some]
     is_open = any(one["OS-EXT-IPS:type"] == "floating" for one in ports)
     outside: list[dict[str, Any]] = []
-    if ports and not is_open:
+    if ports and not is_open and visit.session.offers("networks"):
         reply = await visit.ask("GET", "/network/v2.0/networks?router:external=true")
         outside = checked(NETWORK, reply).body["networks"]
     return await show(

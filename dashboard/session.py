@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from dashboard.services import lacking
+
 WRITERS = frozenset({"admin", "manager", "member", "swiftoperator"})
 
 
@@ -17,6 +19,11 @@ class Session(NamedTuple):
     project_name: str
     domain_id: str = "default"  # the user's
     roles: tuple[str, ...] = ()
+    absent: frozenset[str] = frozenset()  # types of services that the token's catalog lacks
+
+    def offers(self, path: str) -> bool:
+        """Whether to show a page, and what leads to it: the services that it needs are there."""
+        return not lacking(path, self.absent)
 
     @property
     def account(self) -> str:

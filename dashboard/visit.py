@@ -195,7 +195,16 @@ def checked(service: str, reply: Reply, text: str = "") -> Reply:
     kinds: dict[int, type[RingstackError]] = {404: NotFound}
     kind = kinds.get(reply.status, Unavailable if reply.status >= 500 else Refused)
     said = reason_of(reply.body) or text.strip()[:500] or "no reason given"
-    raise kind(str(reply.status), f"{service} answered {reply.status}: {said}")
+    raise noted(
+        kind(str(reply.status), f"{service} answered {reply.status}: {said}"), reply.headers
+    )
+
+
+def noted(error: RingstackError, headers: Mapping[str, str]) -> RingstackError:
+    """A refusal with the id of its answer as a note, for the page that tells of it."""
+    if found := headers.get("x-openstack-request-id") or headers.get("x-amz-request-id"):
+        error.add_note(found)
+    return error
 
 
 async def end_each(chosen: Sequence[str], end: Callable[[str], Awaitable[Any]]) -> None:

@@ -23,6 +23,8 @@ from apid.plane import compose
 from apid.remote import Remote
 from apid.storage import account_in
 from authd.doors import door
+from computed import hosts
+from computed.port import Capacity
 from core.http import Request, Response
 from core.installation import Config, Installation, Secrets
 from core.metrics import Metrics
@@ -128,6 +130,16 @@ class ConsoleSite:
         sent = {"x-auth-token": person.token}
         visit = Visit(self.site, Request("GET", "/", "", {}), {})
         return self.run(visit.ask(method, target, body, headers=sent))
+
+    def add_host(self) -> None:
+        """A host that reports once, and has no room for any server."""
+        service = self.plane.checker._services.compute
+
+        async def report() -> None:
+            async with self.database.write() as db:
+                await hosts.hear(db, service, "host", Capacity(1, 8, 1, "fake", 1, "host"))
+
+        self.run(report())
 
     def run(self, work: Any) -> Any:
         """Await in the site's loop."""

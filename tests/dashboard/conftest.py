@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import pytest
 
+from tests.console_site import ConsoleSite
 from tests.dashboard import browser
 from tests.dashboard.visitor import Visitor
 from tests.running_cloud import RunningCloud
@@ -27,6 +29,14 @@ def admin(cloud: RunningCloud) -> Visitor:
     visitor = Visitor(cloud)
     assert visitor.log_in("admin", cloud.env["OS_PASSWORD"]).path == "/console/overview"
     return visitor
+
+
+@pytest.fixture
+def own_site(tmp_path: Path) -> Iterator[ConsoleSite]:
+    """A control plane in this process, for one test to change as it likes."""
+    opened = ConsoleSite(tmp_path, objects=True)
+    yield opened
+    opened.close()
 
 
 @pytest.fixture(scope="module")

@@ -5,14 +5,13 @@ from __future__ import annotations
 import time
 from base64 import b64encode
 from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 
 from dashboard.networks import free_range
 from dashboard.servers import CONTROLS, addresses_of, disks_of, state_of
+from tests.console_site import ConsoleSite, Person
 from tests.dashboard.visitor import Seen, Visitor
-from tests.running_cloud import RunningCloud
 
 PATIENCE_S = 120.0
 PUBLIC_KEY = "ssh-ed25519 " + b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0 " + bytes(range(32))).decode()
@@ -55,9 +54,10 @@ def test_a_volume_and_its_snapshot(admin: Visitor) -> None:
     until(delete, "No volumes")
 
 
-@pytest.mark.slow
-def test_a_server_that_finds_no_host(admin: Visitor, cloud: RunningCloud, tmp_path: Path) -> None:
+def test_a_server_that_finds_no_host(own_site: ConsoleSite) -> None:
     """Its form asks for what is missing; its page says what went wrong, in the service's words."""
+    own_site.add_host()
+    admin = Person(own_site)
     assert "is missing" in admin.get("/console/servers/new").main
     admin.post("/console/networks", name="own", range="10.0.7.0/24", way="")
     page = admin.get("/console/networks")
@@ -65,9 +65,11 @@ def test_a_server_that_finds_no_host(admin: Visitor, cloud: RunningCloud, tmp_pa
     taken = admin.post("/console/networks", name="broken", range="nonsense", way="")
     assert taken.status == 400
     assert "broken" not in admin.get("/console/networks").main
-    (tmp_path / "image").write_bytes(bytes(512))
-    cloud.run("openstack", "flavor", "create", "--ram", "64", "--disk", "1", "small")
-    cloud.run("openstack", "image", "create", "--file", tmp_path / "image", "empty")
+    flavor = {"name": "small", "ram": 64, "vcpus": 1, "disk": 1}
+    own_site.ask(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
+    image = {"name": "empty", "disk_format": "raw", "container_format": "bare"}
+    image_id = own_site.ask(admin, "POST", "/image/v2/images", image).body["id"]
+    admin.put(f"/console/image/{image_id}/file", bytes(512))
     form = admin.get("/console/servers/new")
     fields = {
         name: form.values(f"//select[@name='{name}']/option/@value")[0]
@@ -81,12 +83,15 @@ def test_a_server_that_finds_no_host(admin: Visitor, cloud: RunningCloud, tmp_pa
         assert "already exists" not in again.values("//p[@role='alert']/text()")[0]
     made = admin.post("/console/servers", name="web", **fields)
     assert made.path.startswith("/console/server/")
-    shown = until(lambda: admin.get(made.path), "It could not be started")
+    shown = admin.until(made.path, "It could not be started")
     assert "No valid host" in shown.main
+    serial = admin.get(f"{made.path}/serial")
+    assert "Only a server that runs has one. This one: failed." in serial.main
+    assert serial.values("//@data-line") == []
     server = made.path.rpartition("/")[2]
     assert "Delete this server" in admin.post("/console/servers/delete", server=[server]).main
     admin.post("/console/servers/delete", server=[server], sure="yes")
-    until(lambda: admin.get("/console/servers"), "No servers")
+    admin.until("/console/servers", "No servers")
     [network] = admin.get("/console/networks").values("//input[@name='network']/@value")
     admin.post("/console/networks/delete", network=[network], sure="yes")
     assert "own" not in admin.get("/console/networks").main

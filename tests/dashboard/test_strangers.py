@@ -19,6 +19,7 @@ from dashboard.page import TEMPLATES
 from dashboard.session import Session
 from dashboard.tickets import MOST_OF_ONE, Tickets
 from dashboard.visit import Site, Visit
+from tests.console_site import ConsoleSite, Person
 from tests.dashboard.visitor import Visitor
 from tests.running_cloud import RunningCloud
 from tests.virtual import World, run
@@ -37,24 +38,21 @@ def ask(visitor: Visitor, method: str, path: str, body: Any = b"", **more: str) 
         return json.loads(answer.read() or b"null")
 
 
-@pytest.mark.slow
-def test_an_administrator_is_offered_nothing_of_strangers(
-    admin: Visitor, cloud: RunningCloud
-) -> None:
+def test_an_administrator_is_offered_nothing_of_strangers(own_site: ConsoleSite) -> None:
     """The APIs tell administrators of all projects' networks and images, the newest first: a server of his would begin as theirs."""
-    stranger = Visitor(cloud)
-    stranger.log_in("admin", cloud.env["OS_PASSWORD"])
+    own_site.add_host()
+    admin, stranger = Person(own_site), Person(own_site)
     project = stranger.get("/console/buckets").values("//option[text()='demo']/@value")
     stranger.post("/console/project", project=project[0])
     stranger.post("/console/networks", name="trap", range="10.9.0.0/24", way="")
     wanted = {"name": "trap", "disk_format": "raw", "container_format": "bare"}
     for owner, name in ((admin, "mine"), (stranger, "trap")):
-        made = ask(owner, "POST", "/image/v2/images", {**wanted, "name": name})
-        ask(owner, "PUT", f"/image/v2/images/{made['id']}/file", bytes(512))
+        made = own_site.ask(owner, "POST", "/image/v2/images", {**wanted, "name": name}).body
+        owner.put(f"/console/image/{made['id']}/file", bytes(512))
     network = {"network": {"name": "own"}}
-    own = ask(admin, "POST", "/network/v2.0/networks", network)["network"]["id"]
+    own = own_site.ask(admin, "POST", "/network/v2.0/networks", network).body["network"]["id"]
     flavor = {"name": "least", "ram": 64, "vcpus": 1, "disk": 1}
-    ask(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
+    own_site.ask(admin, "POST", "/compute/v2.1/flavors", {"flavor": flavor})
     form = admin.get("/console/servers/new")
     images = form.values("//select[@name='image']/option/text()")
     assert (images[0], images[-1]) == ("mine", "trap (another project's)")
@@ -85,7 +83,7 @@ def test_a_service_that_refuses_breaks_no_page(admin: Visitor, cloud: RunningClo
         narrow = answer.headers["X-Subject-Token"]
     visitor = Visitor(cloud)
     assert visitor.get("/console/servers", Cookie=f"{visitor.cookie_name}={narrow}").status == 200
-    refused = visitor.get("/console/servers/new", Cookie=f"{visitor.cookie_name}={narrow}")
+    refused = visitor.get("/console/images", Cookie=f"{visitor.cookie_name}={narrow}")
     assert (refused.status, refused.path) == (200, "/console/login")
 
 
