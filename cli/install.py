@@ -9,8 +9,9 @@ import socket
 from pathlib import Path
 
 from core.errors import Conflict, Refused
-from core.installation import IDENTITY, Config, Installation, Secrets
+from core.installation import CONFIG, IDENTITY, Config, Installation, Secrets
 from core.real import check_writable, make_directory
+from core.secret_word import secret_word
 from ring.draft import Draft
 from ring.place import new_devices
 from ring.policy import Policy
@@ -78,6 +79,16 @@ def node_name() -> str:
     return name or "node"
 
 
+def check_never_ran(installation: Installation) -> None:
+    """A new cloud would overwrite the secrets of one that has only lost its settings. Raises Conflict."""
+    if not installation.exists and (installation.known.exists() or installation.keys.exists()):
+        raise Conflict(
+            "NoSettings",
+            f"a cloud has run in {installation.data}, and its {CONFIG} is missing: put that back from a copy, and remove "
+            "nothing. For a new cloud choose another --data",
+        )
+
+
 def install(
     installation: Installation,
     *,
@@ -102,6 +113,7 @@ def install(
         raise Refused(
             "BadRegion", f"{region[:80]!r} is not 1 to 64 letters, digits, '.', '_' or '-'"
         )
+    check_never_ran(installation)
     paths = device_paths(installation, devices)
     check_free(installation, paths)
     make_directory(installation.data)
@@ -126,8 +138,9 @@ def install(
     )
     store = RingStore(installation.ring)
     with store.locked():
-        if store.has_draft():
-            raise Conflict("HalfMade", f"{installation.ring} exists without settings: remove it")
+        if store.has_draft() or store.numbers():
+            text = "is left of a cloud that has never started: remove it, and `identity` beside it"
+            raise Conflict("HalfMade", f"{installation.ring} {text}")
         settings = Settings(PART_POWER, secrets.randbits(64), min(3, len(paths)))
         made = new_devices(
             [str(path) for path in paths],
@@ -148,10 +161,8 @@ def install(
 
 
 def new_password(size: int = 24) -> str:
-    """Of so many random bytes. It never begins with a dash: after `--os-password` that would be taken for an option."""
-    while (found := secrets.token_urlsafe(size)).startswith("-"):
-        pass
-    return found
+    """Of so many random bytes."""
+    return secret_word(secrets.token_bytes, size)
 
 
 def new_secrets() -> Secrets:

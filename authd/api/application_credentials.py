@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 from collections.abc import Sequence
 from typing import Any
 
@@ -30,6 +29,7 @@ from core.api.shape import (
 )
 from core.database import Connection
 from core.rows import Row
+from core.secret_word import secret_word
 
 SECRET_BYTES = 64
 RULES_MAX = 1000
@@ -170,9 +170,7 @@ class ApplicationCredentials:
         if given.get("project_id") not in {None, identity.project_id}:
             raise forbidden("An application credential is for the project of the token.")
         now_us = self._authority.now_us()
-        secret = given.get("secret") or base64.urlsafe_b64encode(
-            self._authority.env.random_bytes(SECRET_BYTES)
-        ).decode().rstrip("=")
+        secret = given.get("secret") or secret_word(self._authority.env.random_bytes, SECRET_BYTES)
         row: Row = {
             "id": self._authority.new_id(),
             "user_id": identity.user_id,

@@ -292,3 +292,16 @@ def test_another_start_or_stop_is_waited_for(tmp_path: Path) -> None:
         process.kill()
         process.wait()
         wait_until_settled(installation)
+
+
+def test_a_cloud_that_has_lost_its_settings_is_not_made_anew(tmp_path: Path) -> None:
+    """Who is told to remove its ring would lose its secrets next."""
+    installation = made(tmp_path / "cloud", "1")
+    installation.known.mkdir()
+    secrets = installation.secrets()
+    (installation.data / "config.json").unlink()
+    for _ in ("with its ring", "without"):
+        with pytest.raises(Conflict, match="put that back"):
+            made(installation.data, "1")
+        shutil.rmtree(installation.ring, ignore_errors=True)
+    assert installation.secrets() == secrets

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from cli.install import new_secrets
+from core.secret_word import secret_word
 
 
 def test_none_is_taken_for_an_option() -> None:
@@ -10,3 +11,8 @@ def test_none_is_taken_for_an_option() -> None:
     several = [new_secrets() for _ in range(2000)]
     firsts = {word[0] for one in several for word in (one.key, one.demo_key, one.secret_key)}
     assert "-" not in firsts
+
+
+def test_a_word_that_begins_with_a_dash_is_drawn_again() -> None:
+    draws = iter((b"\xf8\0\0\0", b"\0\0\0\0"))
+    assert secret_word(lambda _: next(draws), 4) == "AAAAAA"
