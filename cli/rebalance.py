@@ -19,6 +19,7 @@ from apid.operate.live import Stand, Voices
 from apid.operate.replication import Watch, voices_of
 from cli.ring_view import format_bytes
 from core.duration import duration
+from core.errors import Unavailable
 from core.installation import Installation
 from core.real import RealEnv
 from proxy.connect import connect
@@ -52,11 +53,14 @@ def ask_cluster(
 
 def voices(installation: Installation) -> Voices:
     """Who of the running cloud can decide; nobody is missing in one that does not run."""
-    return ask_cluster(installation, voices_of) or Voices(set(), set())
+    return ask_cluster(installation, voices_of) or Voices(set(), set(), set())
 
 
 def follow(data: Path, goal: Goal) -> bool:
-    """Show progress until the ring has arrived; False when the person has seen enough (Ctrl-C)."""
+    """Show progress until the ring has arrived; False when the person has seen enough (Ctrl-C).
+
+    Raises Unavailable when the cloud does not run, or no more: then nothing moves.
+    """
     installation = Installation(data)
     store = RingStore(installation.ring)
     bar = Progress(
@@ -78,6 +82,10 @@ def follow(data: Path, goal: Goal) -> bool:
                 stand = await watch.stand()
                 if stand is None:
                     return
+                if installation.supervisor_pid() is None:
+                    raise Unavailable(
+                        "NotRunning", "the cloud is not running; data moves on after `ringstack up`"
+                    )
                 text = describe(stand, paused=store.throttle().paused)
                 done = max(0, goal.planned_parts - stand.left_parts)
                 bar.update(task, completed=done, text=text)
@@ -100,6 +108,9 @@ def describe(stand: Stand, *, paused: bool) -> str:
     """One line."""
     if paused:
         return f"paused; {format_bytes(stand.left_bytes)} left"
+    if stand.awaited:
+        names = ", ".join(f"{one.name} ({one.path} on {one.node})" for one in stand.awaited)
+        return f"no answer from {names}: `ringstack doctor` there says why; `ringstack ring abort` turns back"
     what = "index ranges catch up; " if stand.joint else ""
     until = "" if stand.left_s is None else f", about {duration(stand.left_s)}"
     rate = f" at {format_bytes(round(stand.rate_bytes_s))}/s" if stand.rate_bytes_s else ""

@@ -227,7 +227,9 @@ def _follow(data: Path) -> None:
         click.echo("Nothing moves.")
     elif rebalance.follow(data, goal):
         epoch = _store(data).current()
-        click.echo(f"The ring is at epoch {epoch.number if epoch else 0}; everything has moved.")
+        click.echo(f"The ring is at epoch {epoch.number if epoch else 0}.")
+        # that the change has ended says nothing of the copies that a lost device had
+        rebalance.show_health(health(_live(data)), click.echo)
     else:
         click.echo("The data goes on moving; see ringstack ring status.")
 

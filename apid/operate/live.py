@@ -10,6 +10,7 @@ from objectd.wire import DeviceStatus
 from proxy.rebalance.measure import State
 from proxy.repair.plan import Table
 from proxy.store.layout import layouts_of
+from ring.device import Device
 from ring.epoch import Epoch
 from ring.moves import Move
 from ring.plan import ReplicaBytes
@@ -36,7 +37,7 @@ class Live(NamedTuple):
 
 
 class Stand(NamedTuple):
-    """How far a change has come. `left_bytes` and `left_parts` are of all its epochs."""
+    """How far a change has come. `left_bytes` and `left_parts` are of all its epochs. `awaited`: devices that are to have data, and do not answer."""
 
     epoch: int
     joint: bool
@@ -44,13 +45,15 @@ class Stand(NamedTuple):
     left_parts: int
     rate_bytes_s: float
     left_s: float | None
+    awaited: tuple[Device, ...] = ()
 
 
 class Voices(NamedTuple):
-    """Devices that do not answer, and those that take part in no decision until they have learned from the others."""
+    """Devices that do not answer, those that take part in no decision until they have learned from the others, and those that take writes."""
 
     silent: set[int]
     doubtful: set[int]
+    serving: set[int]
 
 
 def bytes_of_moves(epoch: Epoch, tables: Mapping[int, Table]) -> ReplicaBytes:

@@ -46,9 +46,10 @@ async def look_twice(cluster: Cluster, between_s: float = TIMED_S) -> Live:
 
 async def voices_of(cluster: Cluster) -> Voices:
     """Who of a running cloud can decide."""
-    doubts = await doubts_of(cluster.targets)
+    doubts, statuses = await asyncio.gather(doubts_of(cluster.targets), statuses_of(cluster))
     silent = {one.device for one in cluster.targets} - doubts.keys()
-    return Voices(silent, {device for device, doubt in doubts.items() if doubt})
+    doubtful = {device for device, doubt in doubts.items() if doubt}
+    return Voices(silent, doubtful, {one.device for one in statuses if one.writable})
 
 
 class Watch:
@@ -88,6 +89,7 @@ class Watch:
             left_bytes=left_bytes,
             parts=left.parts,
         )
+        wanted = {one.id for one in (goal.draft if goal else epoch).devices if one.weight > 0}
         return Stand(
             epoch.number,
             epoch.joint,
@@ -95,6 +97,7 @@ class Watch:
             left.parts + self._later.parts,
             self._estimate.rate_bytes_s,
             self._estimate.left_s(self._later.parts),
+            tuple(one for one in epoch.devices if one.id in wanted - tables.keys()),
         )
 
 

@@ -7,6 +7,7 @@ happens on the node that keeps the ring. These functions read and write files an
 from __future__ import annotations
 
 import dataclasses
+import os
 from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -14,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from apid.operate.live import Live, Voices, bytes_of_moves
 from apid.operate.ring_facts import cannot_lose, staged_changes
 from core.errors import Conflict, NotFound, Refused
-from core.installation import Installation
+from core.installation import IDENTITY, Installation
 from core.real import check_writable, leave_to_owner, make_directory
 from core.trust import Trust
 from ring.device import Device
@@ -191,6 +192,7 @@ def replace_device(
         old = next((one for one in draft.devices if one.id == wanted), None)
         if old is None:
             raise NotFound("UnknownDevice", f"there is no device {device}")
+        _check_lost(installation, old, voices)
         number = _next_id(draft, current)
         new = dataclasses.replace(old, id=number, name=f"device-{number}")
         draft = draft.without_device(wanted).with_device(new)
@@ -199,6 +201,20 @@ def replace_device(
         store.go_on_without(gone, named, doubtful=voices.doubtful, accept_loss=accept_loss)
         store.write_draft(draft)
     return number
+
+
+def _check_lost(installation: Installation, device: Device, voices: Voices) -> None:
+    """Its successor can begin only where it has gone; until then the change would wait. Raises Conflict."""
+    other_way = f"`ringstack ring add` and `ringstack ring remove {device.id}` exchange it without losing a copy"
+    if device.id in voices.serving:
+        raise Conflict("NotLost", f"device {device.id} serves, so it is not lost: {other_way}")
+    if installation.exists and device.node == installation.config().node:
+        directory = installation.device_path(device.path)
+        if os.path.exists(directory / IDENTITY):  # noqa: PTH110  (a broken disk raises nothing here)
+            raise Conflict(
+                "NotLost",
+                f"{directory} still holds a device, and a new one needs it empty: mount the new disk there first. Or {other_way}",
+            )
 
 
 def wanted_ring(store: RingStore) -> Draft:

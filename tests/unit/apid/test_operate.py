@@ -12,10 +12,13 @@ import msgspec
 import yaml
 
 from apid.operate.recent import Recent
+from apid.operate.replication import Watch
 from apid.operate.ring_report import disks_of
 from apid.operate.slow_requests import slowest, traced
+from cli.rebalance import describe
 from core.api.route import PUBLIC
 from objectd.wire import DeviceStatus
+from proxy.repair.plan import Table
 from proxy.store.record import ObjectName
 from ring.goal import Goal
 from tests.compute_site import ComputeSite
@@ -157,6 +160,28 @@ def test_a_ring_is_changed(tmp_path: Path) -> None:
         assert sum(one["leaving"] for one in ring["devices"]) == goal.planned_parts
         assert (await site.call("POST", "/v1/ring/turn-back")).status == 202
         assert (await site.get("/v1/ring"))["ring"]["change"]["back"]
+
+    on_cluster(tmp_path, work)
+
+
+def test_a_device_that_serves_is_not_replaced(tmp_path: Path) -> None:
+    """Its successor would wait for its directory for ever."""
+
+    async def work(site: OperateSite) -> None:
+        refused = await site.call("POST", "/v1/ring/devices/d1/replace", {"accept_loss": True})
+        assert (refused.status, "serves" in str(refused.body)) == (409, True)
+        assert (await site.get("/v1/ring/plan"))["plan"]["staged"] == []
+
+    on_cluster(tmp_path, work)
+
+
+def test_who_follows_a_change_is_told_which_device_it_waits_for(tmp_path: Path) -> None:
+    async def work(site: OperateSite) -> None:
+        store = site.service.store
+        store.write_goal(Goal(store.draft(), 0, site.epoch.number, 0, 0))
+        stand = await Watch(store, site.cluster).stand({one: Table({}, {}) for one in (0, 1, 3)})
+        assert stand is not None
+        assert describe(stand, paused=False).startswith("no answer from d2 (")
 
     on_cluster(tmp_path, work)
 

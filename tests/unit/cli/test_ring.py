@@ -10,9 +10,10 @@ from click.testing import CliRunner, Result
 from cli.main import main
 from cli.ring import parse_policy
 from core.errors import Refused
+from core.installation import IDENTITY
 from ring.build import next_epoch
 from ring.epoch import Epoch
-from ring.goal import Throttle
+from ring.goal import Goal, Throttle
 from ring.store import RingStore
 from tests.unit.noded.cluster import add_node, make_keeper
 
@@ -368,3 +369,22 @@ def test_what_is_staged_can_be_forgotten(operator: Operator) -> None:
     operator.ok("set-weight", "0", "50")
     operator.ok("unstage")
     assert operator.json("plan")["staged"] == ["add device 4 (device-4)"]
+
+
+def test_a_device_that_lies_in_its_directory_is_not_replaced(tmp_path: Path) -> None:
+    """Also while the cloud is down: its successor could never begin there."""
+    installation = make_keeper(tmp_path / "cloud")
+    operator, mark = Operator(installation.data), installation.devices / "d1" / IDENTITY
+    mark.parent.mkdir(parents=True)
+    mark.touch()
+    assert "mount the new disk" in operator.fails("replace", "1", "--accept-loss")
+    assert operator.json("status")["staged"] == []
+    mark.unlink()
+    operator.ok("replace", "1")
+
+
+def test_nobody_waits_for_a_cloud_that_does_not_run(tmp_path: Path) -> None:
+    installation = make_keeper(tmp_path / "cloud")
+    store = RingStore(installation.ring)
+    store.write_goal(Goal(store.draft(), 0, 1, 0, 0))
+    assert "ringstack up" in Operator(installation.data).fails("follow")
