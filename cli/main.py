@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import importlib
 import os
 import shutil
@@ -117,6 +118,8 @@ class LazyGroup(click.Group):
         except (
             OSError
         ) as error:  # a disk that is full or can only be read, a path that leads nowhere
+            if error.errno in {errno.ENOSPC, errno.EDQUOT} and not error.filename:
+                raise click.ClickException(f"{error.strerror}: make some room first") from error
             if not error.filename:
                 raise
             raise click.ClickException(f"{error.filename}: {error.strerror}") from error

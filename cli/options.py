@@ -12,7 +12,7 @@ import click
 
 from cli.guests import COMPUTE
 from cli.ownership import check_ours, hand_over_after
-from cli.whose import default_data, expanded
+from cli.whose import as_it_runs, default_data, expanded
 from core.installation import Installation
 
 Command = TypeVar("Command", bound=Callable[..., Any])
@@ -43,7 +43,7 @@ def _data_option(
 
 def _data(context: click.Context, _option: click.Parameter, value: Path) -> Path:
     """The directory; what root makes in it is its owner's when the command has ended."""
-    data = expanded(value)
+    data = as_it_runs(expanded(value))
     if not os.geteuid():
         context.call_on_close(partial(hand_over_after, data))
     return data

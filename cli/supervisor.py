@@ -30,7 +30,7 @@ from cli.ownership import hand_over
 from cli.restart import after_exit
 from core import log as logs
 from core.ballast import Ballast
-from core.daemon_state import DaemonState
+from core.daemon_state import STOPPED, DaemonState
 from core.errors import Conflict
 from core.identity_place import identity_place
 from core.installation import Installation
@@ -297,8 +297,9 @@ class Supervisor:
                 self._spawn(self._watch(daemon))
         self._spawn(self._trim_logs())
         if ready_fd is not None:
+            answer = b"ready" if started else " ".join(self.useless()).encode()
             with contextlib.suppress(BrokenPipeError):  # who wanted to know has gone
-                os.write(ready_fd, b"ready" if started else " ".join(self.useless()).encode())
+                os.write(ready_fd, STOPPED if self._stop.is_set() else answer)
             os.close(ready_fd)
         if started:
             self._spawn(self._start_late())
@@ -474,8 +475,14 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
     specs.append(DaemonSpec("blockd", 1, ("blockd.main", "--data", data), late=True))
     specs.append(DaemonSpec("noded", 1, ("noded.main", "--data", data), late=True, thrifty=True))
     if guests.COMPUTE not in config.without and not guests.missing(installation.data):
-        specs += [agent_spec("network", 2, data), agent_spec(guests.COMPUTE, 3, data)]
+        specs += agent_specs(installation)
     return specs
+
+
+def agent_specs(installation: Installation) -> list[DaemonSpec]:
+    """Those of a machine that runs guests, in the order of their start."""
+    data = str(installation.data)
+    return [agent_spec("network", 2, data), agent_spec(guests.COMPUTE, 3, data)]
 
 
 def agent_spec(name: str, order: int, data: str) -> DaemonSpec:
@@ -486,13 +493,30 @@ def agent_spec(name: str, order: int, data: str) -> DaemonSpec:
     return DaemonSpec(name, order, arguments, late=True, cleanup=cleanup, thrifty=True)
 
 
-def lock(installation: Installation) -> None:
-    """One supervisor for each data directory. Raises Conflict."""
+def take_lock(installation: Installation) -> int:
+    """Keep supervisors out of a data directory until this descriptor is closed. Raises Conflict."""
     fd = os.open(installation.run / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError:
+        os.close(fd)
         raise Conflict("Running", f"a cloud already runs from {installation.data}") from None
+    return fd
+
+
+async def clean_up_after(installation: Installation) -> None:
+    """End the guests and networks that a supervisor has left who was killed. Raises Conflict when a new one has begun."""
+    fd = take_lock(installation)
+    try:
+        for spec in reversed(agent_specs(installation)):
+            await Daemon(spec, installation).clean_up()
+    finally:
+        os.close(fd)
+
+
+def lock(installation: Installation) -> None:
+    """One supervisor for each data directory. Raises Conflict."""
+    take_lock(installation)
     Ballast(installation.data).balance()  # others may have filled the disk since the last end
     installation.state_file.unlink(missing_ok=True)
     installation.stopping_file.unlink(missing_ok=True)

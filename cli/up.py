@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import dataclasses
 import errno
 import os
 import select
@@ -25,16 +24,15 @@ from cli.install import REGION, default_proxy_count, device_paths, install
 from cli.listener import listener_at
 from cli.options import data_option, without_option
 from cli.public_address import keep_own_certificate, public_options
-from cli.readdress import check_addresses, readdress
+from cli.readdress import check_addresses, check_cluster_listen, follow_address, open_to_others
 from cli.whose import default_data, remember
 from core import keyring
-from core.daemon_state import DaemonState
+from core.ballast import LEFT_BYTES
+from core.daemon_state import STOPPED, DaemonState
 from core.errors import Conflict, Refused, RingstackError, Unavailable
 from core.installation import Config, Installation, doors_of, identity_url, object_url
 from core.real import RealEnv, make_directory
 from core.trust import AUTHORITY_KEY, ROSTER
-from ring.device import Device
-from ring.place import next_address
 from ring.store import RingStore, local_devices
 
 START_TIMEOUT_S = 90.0
@@ -112,6 +110,8 @@ def up(
     if not installation.exists:
         object_port, api_port = object_port or free_port(listen), api_port or free_port(listen)
         check_ports_free(listen, object_port, api_port)
+        if cluster_listen:
+            check_cluster_listen(cluster_listen)
         install(
             installation,
             devices=split(devices),
@@ -133,12 +133,9 @@ def up(
             check_same_devices(installation, split(devices))
         named = named_options()
         check_same_settings(installation.config(), named)
-        move(installation, {name: named[name] for name in (*PLACE, "database") if named.get(name)})
-        if proxies:
-            changed = msgspec.structs.replace(installation.config(), proxy_count=proxies)
-            installation.write_config(changed)
-        if cluster_listen:
-            open_to_others(installation, cluster_listen, plain_links=plain_links)
+        place = {name: named[name] for name in (*PLACE, "database") if named.get(name)}
+        place |= {"proxy_count": proxies} if proxies else {}
+        change(installation, {**place, **public}, cluster_listen, plain_links=plain_links)
     move(installation, public)
     keep_own_certificate(installation)
     remember(installation.data)
@@ -189,60 +186,49 @@ def wait_for_leftovers(installation: Installation) -> None:
             time.sleep(0.05)
 
 
-def open_to_others(installation: Installation, listen: str, *, plain_links: bool) -> None:
-    """Give a cloud an address for others, or another one: a new epoch, in which nothing moves."""
-    from noded.keeper import found, roster_of
-    from ring.build import build_all
-
-    old = installation.config()
-    if old.cluster_listen is not None and len(roster_of(installation).members) > 1:
-        if plain_links and not old.plain_links:
-            raise Conflict(
-                "NotAlone", "other nodes expect TLS: --plain-links is settled when they join"
-            )
-        if listen != old.cluster_listen:
-            readdress(installation, listen)
-        return
-    config = msgspec.structs.replace(old, cluster_listen=listen, plain_links=plain_links)
-    if config == old:
-        return
-    store = RingStore(installation.ring)
-    with store.locked():
-        draft, current = store.draft(), store.current()
-        if current is None or draft.devices != current.devices:
-            raise Conflict("Staged", "a change of the ring is staged: apply or undo it first")
-        if any(device.node != config.node for device in draft.devices):
-            raise Conflict("NotAlone", "other nodes know this one by its address: it cannot change")
-        fresh: list[Device] = []
-        for device in draft.devices:
-            address = next_address(installation.listens(config), fresh, config.objectd_count)
-            fresh.append(dataclasses.replace(device, address=address))
-        draft = dataclasses.replace(draft, devices=tuple(fresh))
-        found(installation, config)
-        installation.write_config(config)
-        store.write_draft(draft)
-        for change in build_all(draft, current):
-            store.write(change.epoch)
+def change(
+    installation: Installation,
+    place: Mapping[str, Any],
+    cluster_listen: str | None,
+    *,
+    plain_links: bool,
+) -> None:
+    """Take the options of a later start: all of them, or none when one is refused. Raises Conflict, Refused, Unavailable."""
+    follow_address(installation)
+    wanted = moved(installation, place)
+    if plain_links and not (cluster_listen := cluster_listen or wanted.cluster_listen):
+        raise Refused("NoCluster", "--plain-links is for links between nodes: see --cluster-listen")
+    if cluster_listen and cluster_listen != wanted.cluster_listen:
+        check_cluster_listen(cluster_listen)
+    opened = msgspec.structs.replace(wanted, cluster_listen=cluster_listen or wanted.cluster_listen)
+    check_addresses(opened)
+    check_ports_free(wanted.listen, wanted.object_port, wanted.api_port)
+    if cluster_listen:
+        open_to_others(installation, cluster_listen, plain_links=plain_links)
+    move(installation, place)
 
 
 def move(installation: Installation, place: Mapping[str, Any]) -> None:
-    """Have clients reach this machine in another way from now on: `place` has settings by name.
+    """Have clients reach this machine in another way from now on: `place` has settings by name. Raises Conflict."""
+    wanted = moved(installation, place)
+    if wanted != installation.config():
+        installation.write_config(wanted)
 
-    Raises Conflict when other nodes know the old one, or when a port is taken.
-    """
+
+def moved(installation: Installation, place: Mapping[str, Any]) -> Config:
+    """The settings after such a move. Raises Conflict when other nodes know the old address."""
     from noded.keeper import roster_of
 
     config = installation.config()
-    moved = msgspec.structs.replace(config, **place)
-    if moved == config:
-        return
-    if not place.keys().isdisjoint(PLACE):
-        is_known = config.cluster_listen and not config.identity
-        if is_known and len(roster_of(installation).members) > 1:
-            raise Conflict("NotAlone", "other nodes know this one by its address: it cannot change")
-        check_ports_free(moved.listen, moved.object_port, moved.api_port)
+    wanted = msgspec.structs.replace(config, **place)
+    if wanted == config:
+        return config
+    is_known = config.cluster_listen and not config.identity
+    differs = any(getattr(wanted, name) != getattr(config, name) for name in PLACE)
+    if differs and is_known and len(roster_of(installation).members) > 1:
+        raise Conflict("NotAlone", "other nodes know this one by its address: it cannot change")
     former = sorted({*config.former, *doors_of(config)})
-    installation.write_config(msgspec.structs.replace(moved, former=tuple(former)))
+    return msgspec.structs.replace(wanted, former=tuple(former))
 
 
 def check_unchanged(
@@ -255,7 +241,7 @@ def check_unchanged(
             "Running", "stop the cloud first (`ringstack down`): this changes how clients reach it"
         )
     check_same_settings(config, named)
-    settings = {name: name for name in (*PLACE, "cluster_listen", "database")} | {
+    settings = {name: name for name in (*PLACE, "cluster_listen", "plain_links", "database")} | {
         "proxies": "proxy_count"
     }
     for option, setting in settings.items():
@@ -379,6 +365,8 @@ def check_same_settings(config: Config, named: Mapping[str, object]) -> None:
 
 def check_ports_free(listen: str, object_port: int, api_port: int) -> None:
     """Refuse ports that another program has, before anything is changed or started. Raises Conflict."""
+    if object_port == api_port != 0:
+        raise Conflict("PortTaken", f"--object-port and --api-port are both {api_port}")
     for option, port in (("--object-port", object_port), ("--api-port", api_port)):
         try:
             listener_at(listen, port).close()
@@ -427,6 +415,11 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
         answer = pipe.read()
     if answer != b"ready":
         process.wait(START_TIMEOUT_S)
+        if answer == STOPPED or process.returncode == -signal.SIGTERM:
+            raise Unavailable("StartStopped", "the cloud was told to stop while it started")
+        if shutil.disk_usage(installation.data).free < LEFT_BYTES:  # nor could logs be written
+            text = f"the disk of {installation.data} is full: free some MiB there, but nothing below that directory except in `logs`"
+            raise Unavailable("StartFailed", f"the cloud did not start: {text}")
         why = last_words(installation, answer.decode().split() or ["supervisor"])
         raise Unavailable("StartFailed", f"the cloud did not start:\n{why}")
     return process

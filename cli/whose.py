@@ -12,6 +12,7 @@ import pwd
 from collections.abc import Iterator
 from pathlib import Path
 
+from core.errors import Conflict
 from core.installation import Installation
 from core.real import make_directory, write_durably
 
@@ -35,6 +36,32 @@ def expanded(named: Path) -> Path:
     *_, home = _homes()
     path = home.joinpath(*named.parts[1:]) if named.parts[:1] == ("~",) else named.expanduser()
     return path.absolute()
+
+
+def as_it_runs(data: Path) -> Path:
+    """A directory by the name under which its cloud runs: processes and namespaces are known by that, and links give it others.
+
+    Raises Conflict when it was moved from under its cloud.
+    """
+    installation = Installation(data)
+    try:
+        process = Path(f"/proc/{int(installation.pid_file.read_text())}")
+        words = (process / "cmdline").read_bytes().split(b"\0")
+        began = words.index(b"cli.supervisor")
+        named = Path(os.fsdecode(words[words.index(b"--data", began) + 1]))
+        if process.stat().st_uid != installation.pid_file.stat().st_uid:
+            return data  # the id has gone to somebody else, who may call anything so
+        if named.exists() and named.samefile(data):
+            return named
+        held = {os.path.realpath(one) for one in (process / "fd").iterdir()}
+    except (OSError, ValueError, IndexError):  # no cloud runs that we may look at
+        return data
+    if str((installation.run / "lock").resolve()) in held:
+        raise Conflict(
+            "MovedRunning",
+            f"the cloud in {data} still runs, as {named}: move it back there, `ringstack down`, and move it then",
+        )
+    return data
 
 
 def meaning(data: Path) -> dict[str, str]:

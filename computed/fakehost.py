@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import argparse
 import asyncio
+import os
 from collections.abc import Coroutine
 from functools import partial
 from pathlib import Path
@@ -20,7 +21,7 @@ from computed.agent.meters import measure_for_ever, open_meters
 from computed.fake import FakeHypervisor
 from computed.port import Capacity
 from core import process
-from core.errors import NotFound
+from core.errors import NotFound, Refused, RingstackError
 from core.installation import Installation, host_of
 from core.real import RealEnv, make_directory
 from core.service_link import ServiceLink
@@ -66,6 +67,14 @@ async def serve(options: argparse.Namespace) -> None:
     link.close()
 
 
+def check_rights(installation: Installation, user: int) -> None:
+    """The sockets of a cloud are for who runs it: anybody else would knock for ever. Raises NotFound, Refused, PermissionError."""
+    installation.config()
+    if installation.supervisor_pid() and user not in {0, installation.pid_file.stat().st_uid}:
+        text = f"another user runs the cloud in {installation.data}: call this with `sudo`"
+        raise Refused("OfAnother", text)
+
+
 def main() -> None:
     """Parse arguments and serve."""
     parser = argparse.ArgumentParser(prog="computed.fakehost")
@@ -75,6 +84,12 @@ def main() -> None:
     parser.add_argument("--memory-mb", type=int, default=65536)
     parser.add_argument("--vcpus", type=int, default=32)
     options = parser.parse_args()
+    try:
+        check_rights(Installation(options.data), os.geteuid())
+    except RingstackError as error:
+        parser.exit(1, f"{error.message}\n")
+    except PermissionError as error:
+        parser.exit(1, f"{error.filename}: {error.strerror}; call this with `sudo`\n")
     process.run(lambda: serve(options))
 
 

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import msgspec
 
+# A supervisor tells who has started it "ready", or the names of daemons that failed, or this: it was told to stop first.
+STOPPED = b"stopped"
+
 
 class DaemonState(msgspec.Struct):
     """What `status` shows of a daemon."""

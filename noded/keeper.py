@@ -30,15 +30,19 @@ TOKEN_S = 3600
 
 
 def found(installation: Installation, config: Config) -> None:
-    """Make this node the keeper of a cluster of one. Needs `cluster_listen`."""
-    directory = installation.identity
+    """Make this node the keeper of a cluster of one, listed at the address that it has now. Needs `cluster_listen`."""
+    directory, address = installation.identity, f"tls:{config.cluster_listen}"
     if (directory / ROSTER).exists():
+        old = roster_of(installation)
+        if all(one.address != address for one in old.members):
+            signed = authority.sign(directory, old.with_address(config.node, address))
+            authority.store_roster(directory, signed)
         return
     authority.make_authority(directory, config.installation)
     public = authority.make_key(directory)
     certificate = authority.issue(directory, config.node, public)
     authority.store_certificate(directory, certificate, (directory / AUTHORITY).read_bytes())
-    member = Member(config.node, f"tls:{config.cluster_listen}", config.zone, config.ring_region)
+    member = Member(config.node, address, config.zone, config.ring_region)
     roster = Roster(1, config.node, ()).with_member(member)
     authority.store_roster(directory, authority.sign(directory, roster))
 

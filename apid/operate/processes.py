@@ -62,15 +62,17 @@ def processes(installation: Installation) -> list[dict[str, Any]]:
 
 def helpers_of(installation: Installation) -> list[tuple[str, int]]:
     """Programs that the agents run for this cloud: name and process id."""
-    found = []
+    found: dict[int, tuple[str, int]] = {}  # with its parent
+    below = bytes(installation.data) + b"/"
     for entry in Path("/proc").iterdir():
         if entry.name.isdigit():
             try:
                 words = (entry / "cmdline").read_bytes().split(b"\0")
+                name = Path(words[0].decode(errors="replace")).name
+                if name in HELPERS and any(word.startswith(below) for word in words):
+                    parent = (entry / "stat").read_bytes().rpartition(b") ")[2].split()[1]
+                    found[int(entry.name)] = name, int(parent)
             except OSError:
                 continue
-            name = Path(words[0].decode(errors="replace")).name
-            ours = any(word.startswith(bytes(installation.data)) for word in words)
-            if name in HELPERS and ours:
-                found.append((name, int(entry.name)))
-    return sorted(found)
+    # a child looks like its parent until it has become the program that it is to run
+    return sorted((name, pid) for pid, (name, parent) in found.items() if parent not in found)

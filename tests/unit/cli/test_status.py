@@ -2,23 +2,32 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import json
 import os
+import shutil
+import signal
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 
 import msgspec
 import pytest
 from click.testing import CliRunner
 
-from apid.operate.processes import processes, pss_bytes
+from apid.operate.processes import helpers_of, processes, pss_bytes
 from cli.install import install
 from cli.main import main
 from cli.supervisor import DaemonSpec, Supervisor
 from cli.up import last_words
-from core.daemon_state import DaemonState
+from computed.fakehost import check_rights
+from core import namespace
+from core.daemon_state import STOPPED, DaemonState
+from core.errors import Refused
 from core.installation import Installation
+from tests.unit.cli.test_install import made
 
 
 def invoke(*arguments: str, exit_code: int = 0) -> str:
@@ -147,3 +156,81 @@ def test_a_supervisor_names_those_that_do_not_serve(tmp_path: Path) -> None:
         daemon.state.pid, daemon.state.ready = 1, ready
         daemon.state.served, daemon.state.refused = served, refused
     assert supervisor.useless() == ["gone", "empty"]
+
+
+@contextlib.contextmanager
+def looks_like(name: str, *words: str, code: str = "") -> Iterator[int]:
+    """A process with such a command line, which has run `code`; its id."""
+    command = [name, "-c", f"import os\n{code}\nprint(flush=True)\nos.read(0, 1)", *words]
+    pipe = subprocess.PIPE
+    with subprocess.Popen(command, executable=sys.executable, stdin=pipe, stdout=pipe) as process:
+        assert process.stdout is not None
+        process.stdout.readline()
+        yield process.pid
+
+
+def test_a_cloud_that_runs_is_found_by_any_name_of_its_directory(tmp_path: Path) -> None:
+    """And after it was moved from under it, nobody is told that it does not run. A copy is another cloud."""
+    installation = Installation(tmp_path / "cloud")
+    installation.run.mkdir(parents=True)
+    (tmp_path / "link").symlink_to(installation.data)
+    words = ("cli.supervisor", "--data", str(installation.data))
+    with looks_like("python", *words, code=f"lock = open('{installation.run}/lock', 'w')") as pid:
+        installation.pid_file.write_text(f"{pid}\n")
+        shutil.copytree(installation.data, tmp_path / "copy")
+        for name, runs in (("link", True), ("copy/../cloud", True), ("copy", False)):
+            told = invoke("status", "--json", "--data", str(tmp_path / name))
+            assert json.loads(told)["running"] == runs
+        moved = installation.data.rename(tmp_path / "moved")
+        for command in ("down", "up"):
+            assert "move it back" in invoke(command, "--data", str(moved), exit_code=1)
+
+
+def test_a_helper_is_listed_once(tmp_path: Path) -> None:
+    """Not its children, nor that of a cloud whose directory's name begins in the same way."""
+    data = tmp_path / "cloud"
+    fork = "if not os.fork(): os.read(0, 1); os._exit(0)"
+    with (
+        looks_like("libvirtd", f"{data}/libvirtd.pid", code=fork) as pid,
+        looks_like("libvirtd", f"{data}-2/libvirtd.pid"),
+    ):
+        assert helpers_of(Installation(data)) == [("libvirtd", pid)]
+
+
+def test_hosts_in_memory_are_refused_to_who_cannot_reach_the_cloud(tmp_path: Path) -> None:
+    installation = made(tmp_path / "cloud", "1")
+    with looks_like("python", "cli.supervisor", "--data", str(installation.data)) as pid:
+        installation.pid_file.write_text(f"{pid}\n")
+        check_rights(installation, os.geteuid())
+        with pytest.raises(Refused, match="sudo"):
+            check_rights(installation, os.geteuid() + 1)
+
+
+def test_a_supervisor_that_is_stopped_while_it_starts_blames_no_daemon(tmp_path: Path) -> None:
+    installation = made(tmp_path / "cloud", "1")
+    reader, writer = os.pipe()
+
+    async def stopped() -> None:
+        supervisor = Supervisor(installation, [DaemonSpec("slow", 0, ("timeit", "-h"))])
+        asyncio.get_running_loop().call_soon(signal.raise_signal, signal.SIGTERM)
+        await supervisor.run(writer)
+
+    asyncio.run(stopped())
+    with os.fdopen(reader, "rb") as pipe:
+        assert pipe.read() == STOPPED
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(os.geteuid() != 0, reason="makes a namespace")
+def test_down_ends_what_a_killed_supervisor_has_left(tmp_path: Path) -> None:
+    """Guests and networks outlive it, and nothing else would ever end them."""
+    installation = made(tmp_path / "cloud", "1")
+    host = namespace.host_namespace(installation)
+    asyncio.run(namespace.ensure(host))
+    try:
+        assert invoke("down", "--data", str(installation.data)).endswith("stopped\n")
+        assert not namespace.named(host)
+    finally:
+        for name in namespace.named(host):
+            asyncio.run(namespace.remove(name))
+    assert invoke("down", "--data", str(installation.data)) == "not running\n"

@@ -2,9 +2,25 @@
 
 from __future__ import annotations
 
-import pytest
+import itertools
+import os
+import subprocess
+import sys
+from pathlib import Path
 
-from cli.up import CONNECTIONS, free_port
+import pytest
+from click.testing import CliRunner
+
+from cli.main import main
+from cli.up import CONNECTIONS, change, check_unchanged, free_port, move, start
+from core import keyring
+from core.errors import Conflict, Unavailable
+from core.installation import Installation
+from core.real import RealEnv
+from noded.keeper import roster_of
+from ring.store import RingStore
+from tests.small_disk import fill, small_disk
+from tests.unit.cli.test_install import elsewhere, made
 
 
 def test_a_port_is_none_that_a_connection_may_take() -> None:
@@ -17,3 +33,96 @@ def test_a_port_is_none_that_a_connection_may_take() -> None:
 def test_an_address_of_another_machine_is_an_error() -> None:
     with pytest.raises(OSError, match="assign"):
         free_port("203.0.113.9")
+
+
+def alone(data: Path) -> Installation:
+    installation = made(data, "3")
+    move(installation, elsewhere("127.0.0.1"))
+    return installation
+
+
+def known_at(installation: Installation) -> set[str]:
+    """The hosts that settings, list of nodes, ring and wanted ring have."""
+    store = RingStore(installation.ring)
+    epoch = store.current()
+    assert epoch is not None
+    listed = (*roster_of(installation).members, *epoch.devices, *store.draft().devices)
+    addresses = [f"tls:{installation.config().cluster_listen}", *(one.address for one in listed)]
+    return {one.rpartition(":")[0] for one in addresses}
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ["--cluster-listen", "203.0.113.9:7100"],
+        ["--cluster-listen", "nonsense"],
+        ["--cluster-listen", "127.0.0.1:65535"],
+        ["--plain-links"],
+        ["--object-port", "1999", "--api-port", "1999"],
+    ],
+)
+def test_a_start_that_is_refused_changes_nothing(tmp_path: Path, words: list[str]) -> None:
+    """Or the next one, without options, would fail as well."""
+    installation = alone(tmp_path / "cloud")
+    config = installation.config()
+    command = ["up", "--detach", "--data", str(installation.data), "--proxies", "7", *words]
+    result = CliRunner().invoke(main, command)
+    assert (result.exit_code, type(result.exception)) == (1, SystemExit)
+    assert installation.config() == config
+    assert RingStore(installation.ring).numbers() == [1]
+
+
+def test_a_keeper_that_has_moved_is_listed_at_its_new_address(tmp_path: Path) -> None:
+    """Tokens send new machines to where the list says."""
+    installation = alone(tmp_path / "cloud")
+    for host in ("127.0.0.2", "127.0.0.3"):
+        change(installation, {}, f"{host}:{free_port(host)}", plain_links=False)
+        assert known_at(installation) == {f"tls:{host}"}
+    with pytest.raises(Conflict, match="--plain-links"):
+        check_unchanged(installation, {"plain_links": True}, {})
+    change(installation, {}, None, plain_links=True)
+    assert known_at(installation) == {"tls:127.0.0.3", "tcp:127.0.0.3"}
+
+
+KILLED = """
+import itertools, os, pathlib, sys
+from cli.up import Installation, change
+writes = itertools.count()
+def die(event, _):
+    if event == "os.rename" and next(writes) == int(sys.argv[3]):
+        os._exit(9)
+sys.addaudithook(die)
+change(Installation(pathlib.Path(sys.argv[1])), {}, sys.argv[2], plain_links=False)
+"""
+
+
+@pytest.mark.slow
+def test_a_change_of_address_that_was_cut_off_is_finished_by_any_start(tmp_path: Path) -> None:
+    """Before whichever write. The ring would else keep addresses that no other node reaches."""
+    for write in itertools.count():
+        installation = alone(tmp_path / str(write))
+        words = (str(installation.data), f"127.0.0.2:{free_port('127.0.0.2')}", str(write))
+        done = subprocess.run([sys.executable, "-B", "-c", KILLED, *words], check=False)
+        assert done.returncode in {0, 9}
+        change(installation, {}, None, plain_links=False)
+        if installation.config().cluster_listen is None:
+            assert RingStore(installation.ring).numbers() == [1]
+        else:
+            assert known_at(installation) == {"tls:127.0.0.2"}
+        if not done.returncode:
+            break
+    assert write > 3
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="mounts a file system")
+def test_a_start_on_a_full_disk_says_so(tmp_path: Path) -> None:
+    """No log can."""
+    with small_disk(tmp_path / "disk", 8) as disk:
+        installation = alone(disk / "cloud")
+        for keys in (installation.keys, installation.object_keys):
+            keyring.create(keys, RealEnv())
+        fill(disk)
+        with pytest.raises(Unavailable, match="is full"):
+            start(installation, detach=True)
+        words = ["up", "--data", str(installation.data), "--proxies", "7"]
+        assert "No space left" in CliRunner().invoke(main, words).output
