@@ -12,15 +12,17 @@ import re
 import shutil
 import time
 from pathlib import Path
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 import click
 import msgspec
 
 from apid.operate.nodes import standings
 from cli import guests
-from cli.install import check_free, default_proxy_count, device_paths, node_name
+from cli.install import check_free, check_never_ran, default_proxy_count, device_paths, node_name
+from cli.openstack import OpenStack
 from cli.options import data_option, json_option, without_option
+from cli.readdress import check_cluster_listen
 from cli.up import (
     check_ports_free,
     free_port,
@@ -142,6 +144,7 @@ def join(
     installation = Installation(data)
     if installation.exists or installation.identity.exists():
         raise Conflict("Exists", f"there is a cloud in {installation.data}: choose another --data")
+    check_never_ran(installation)
     member = Member(name or node_name(), f"tls:{cluster_listen}", zone, region)
     check_member(member)
     paths = device_paths(installation, split(devices))
@@ -162,6 +165,7 @@ def join(
         objectd_count=objectd_count,
         without=without,
     )
+    check_cluster_listen(cluster_listen)
     check_ports_free(config.listen, config.object_port, config.api_port)
     try:
         become_member(installation, config, address.removeprefix("tls:"), token_text, paths)
@@ -329,6 +333,32 @@ def answers(installation: Installation, name: str) -> bool:
     return any(row["up"] for row in asyncio.run(standings(RealEnv(), installation, alone)))
 
 
+async def servers_on(installation: Installation, name: str) -> list[str]:
+    """Ids of the servers of all projects on a host. Raises RingstackError."""
+    api = OpenStack(installation)
+    await api.log_in()
+    found = await api.call("GET", f"/compute/v2.1/servers?all_tenants=1&host={quote(name)}")
+    return [one["id"] for one in found["servers"]]
+
+
+def check_servers(installation: Installation, name: str, *, lost: bool) -> str:
+    """A node that is put out takes the disks from under its servers. Of a `lost` one: what there is to say of them. Raises Conflict."""
+    listing = f"`openstack server list --all-projects --host {name}`"
+    try:
+        count = len(asyncio.run(servers_on(installation, name)))
+    except RingstackError as error:
+        text = f"whether node {name} has servers is not known ({error.message})"
+        advice = f"see {listing} later" if lost else "the cloud has to run for this"
+    else:
+        if not count:
+            return ""
+        text = f"node {name} has {count} server{'s' * (count != 1)} ({listing})"
+        advice = f"`openstack server {'evacuate' if lost else 'migrate'}` moves them away"
+    if not lost:
+        raise Conflict("NodeHasServers", f"{text}: {advice}; or say --lost if it is gone for good")
+    return f"{text}: {advice}"
+
+
 @node.command()
 @click.argument("name")
 @data_option
@@ -349,11 +379,19 @@ def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: boo
         raise Refused("NoInstallation", f"there is no cloud in {installation.data}")
     if lost and answers(installation, name):
         raise Conflict("NotLost", f"node {name} answers: empty its devices, or stop it first")
+    if accept_loss and not lost:
+        raise click.UsageError("--accept-loss goes with --lost.")
+    keeper.require_keeper(installation)
+    keeper.roster_of(installation).without(name)  # which refuses what is no node, and the keeper
+    was_lost = any(one.node == name for one in RingStore(installation.ring).draft().lost)
+    left = check_servers(installation, name, lost=lost or was_lost)
     doubtful = rebalance.voices(installation).doubtful if lost else set()
     staged = keeper.remove(
         installation, name, lost=lost, accept_loss=accept_loss, doubtful=doubtful
     )
     removed = keeper.roster_of(installation).member(name) is None
+    if left:
+        click.echo(f"Note: {left}.", err=True)
     if as_json:
         click.echo(json.dumps({"removed": name, "staged_devices": staged, "for_good": removed}))
         return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import socket
 import subprocess
@@ -10,6 +11,10 @@ from pathlib import Path
 
 import pytest
 
+from cli.check_plane import process
+from cli.node import servers_on
+from cli.openstack import OpenStack
+from cli.openstack import until as appears
 from core import keyring
 from core.installation import Installation
 from tests.running_cloud import BIN, RunningCloud
@@ -118,6 +123,55 @@ def test_machines_join_serve_and_are_removed(keeper: RunningCloud, tmp_path: Pat
     finally:
         gamma.down()
         beta.down()
+
+
+def test_a_node_with_servers_is_put_out_only_when_it_is_lost(
+    keeper: RunningCloud, tmp_path: Path
+) -> None:
+    """They would lose their disks without a word."""
+    beta = join(keeper, tmp_path / "beta", "beta", "--no-start")
+    assert not beta.processes()
+    installation = Installation(keeper.data)
+
+    async def boot() -> None:
+        api = OpenStack(installation)
+        await api.log_in()
+        await appears(lambda: api.host_is_up("beta"), "the host", 60)
+        flavor = {"id": "small", "name": "small", "ram": 64, "vcpus": 1, "disk": 0}
+        await api.call("POST", "/compute/v2.1/flavors", {"flavor": flavor})
+        made = await api.call("POST", "/volume/v3/volumes", {"volume": {"size": 1}})
+        volume = f"/volume/v3/volumes/{made['volume']['id']}"
+
+        async def has(path: str, kind: str, status: str) -> bool | None:
+            return (await api.call("GET", path))[kind]["status"] == status or None
+
+        await appears(lambda: has(volume, "volume", "available"), "the volume", 60)
+        await api.call("POST", f"{volume}/action", {"os-set_bootable": {"bootable": True}})
+        disk = {"uuid": made["volume"]["id"], "boot_index": 0}
+        disk |= {"source_type": "volume", "destination_type": "volume"}
+        server = {"name": "one", "flavorRef": "small", "networks": "none"}
+        wanted = {"server": {**server, "block_device_mapping_v2": [disk]}}
+        await api.call("POST", "/compute/v2.1/servers", wanted)
+
+        async def placed() -> list[str] | None:
+            return await servers_on(installation, "beta") or None
+
+        await appears(placed, "the server", 60)
+
+    with process("computed.fakehost", installation, "--host", "beta"):
+        asyncio.run(boot())
+        assert "beta has 1 server" in refused(keeper, "node", "remove", "beta")
+    keeper.down()
+    assert "is not known" in refused(keeper, "node", "remove", "beta")
+    assert "is removed" in keeper.command("node", "remove", "beta", "--lost")
+
+
+def test_a_change_of_the_ring_ends_with_what_the_devices_say(keeper: RunningCloud) -> None:
+    """That it has ended does not mean that every copy is there."""
+    assert "serves" in refused(keeper, "ring", "replace", "1")
+    keeper.command("ring", "add", "--path", str(keeper.data / "devices" / "d3"))
+    told = keeper.command("ring", "apply").partition("The ring is at epoch")[2]
+    assert "in full" in told or "lacks" in told or "about to leave" in told
 
 
 def keys_of(cloud: RunningCloud) -> list[dict[int, bytes]]:
