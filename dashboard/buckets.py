@@ -330,7 +330,7 @@ async def delete(visit: Visit) -> Response:
     chosen = [("object", name) for name in objects] + [("folder", name) for name in folders]
     if not chosen:
         return access.led(bucket_url(bucket, prefix))
-    told = {
+    told: dict[str, Any] = {
         "bucket": bucket,
         "prefix_in": prefix,
         "path": path_to(bucket, prefix),
