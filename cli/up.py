@@ -24,7 +24,13 @@ from cli.install import REGION, default_proxy_count, device_paths, install
 from cli.listener import listener_at
 from cli.options import data_option, without_option
 from cli.public_address import keep_own_certificate, public_options
-from cli.readdress import check_addresses, check_cluster_listen, follow_address, open_to_others
+from cli.readdress import (
+    RENAMING,
+    check_addresses,
+    check_cluster_listen,
+    follow_address,
+    open_to_others,
+)
 from cli.whose import default_data, remember
 from core import keyring
 from core.ballast import LEFT_BYTES
@@ -39,10 +45,8 @@ START_TIMEOUT_S = 90.0
 PATIENT_S = 15.0  # for which nobody wonders what `up` does
 LEFTOVER_S = 30.0
 SETTLED_S = 180.0  # guests have a minute to power themselves off
-SETTLED = {  # option: setting; names and zones stand in the ring
+SETTLED = {  # option: setting
     "database": "database",
-    "name": "node",
-    "zone": "zone",
     "region": "region",
     "objectd_count": "objectd_count",
     "without": "without",
@@ -135,6 +139,7 @@ def up(
         check_same_settings(installation.config(), named)
         place = {name: named[name] for name in (*PLACE, "database") if named.get(name)}
         place |= {"proxy_count": proxies} if proxies else {}
+        place |= ({"node": name} if name else {}) | ({"zone": zone} if "zone" in named else {})
         change(installation, {**place, **public}, cluster_listen, plain_links=plain_links)
     move(installation, public)
     keep_own_certificate(installation)
@@ -195,7 +200,16 @@ def change(
 ) -> None:
     """Take the options of a later start: all of them, or none when one is refused. Raises Conflict, Refused, Unavailable."""
     follow_address(installation)
-    wanted = moved(installation, place)
+    if (installation.data / RENAMING).exists():
+        from cli.rename import follow_name
+
+        follow_name(installation)
+    config, wanted = installation.config(), moved(installation, place)
+    is_renamed = (wanted.node, wanted.zone) != (config.node, config.zone)
+    if is_renamed:
+        from cli.rename import check_rename, rename
+
+        check_rename(installation, wanted)
     if plain_links and not (cluster_listen := cluster_listen or wanted.cluster_listen):
         raise Refused("NoCluster", "--plain-links is for links between nodes: see --cluster-listen")
     if cluster_listen and cluster_listen != wanted.cluster_listen:
@@ -205,6 +219,8 @@ def change(
     check_ports_free(wanted.listen, wanted.object_port, wanted.api_port)
     if cluster_listen:
         open_to_others(installation, cluster_listen, plain_links=plain_links)
+    if is_renamed:
+        rename(installation, wanted.node, wanted.zone)
     move(installation, place)
 
 
@@ -242,10 +258,13 @@ def check_unchanged(
         )
     check_same_settings(config, named)
     settings = {name: name for name in (*PLACE, "cluster_listen", "plain_links", "database")} | {
-        "proxies": "proxy_count"
+        "proxies": "proxy_count",
+        "name": "node",
+        "zone": "zone",
     }
     for option, setting in settings.items():
-        if named.get(option) and named[option] != getattr(config, setting):
+        is_given = named.get(option) or (option == "zone" and option in named)  # port 0 is any
+        if is_given and named[option] != getattr(config, setting):
             shown = option.replace("_", "-")
             raise Conflict("Running", f"stop the cloud first (`ringstack down`): --{shown} changes")
 

@@ -47,6 +47,17 @@ def found(installation: Installation, config: Config) -> None:
     authority.store_roster(directory, authority.sign(directory, roster))
 
 
+def take_name(installation: Installation, config: Config) -> None:
+    """Have a keeper that is alone certified and listed with the name and the zone of these settings. May be repeated."""
+    directory, old = installation.identity, roster_of(installation)
+    (listed,) = old.members
+    certificate = authority.issue(directory, config.node, authority.make_key(directory))
+    authority.store_certificate(directory, certificate, authority_pem(directory))
+    member = Member(config.node, listed.address, config.zone, listed.ring_region)
+    roster = Roster(old.version + 1, config.node, (member,), old.removed)
+    authority.store_roster(directory, authority.sign(directory, roster))
+
+
 def make_token(installation: Installation, now_us: int, valid_s: int = TOKEN_S) -> str:
     """A token for one machine. Raises Refused on a node that is not the keeper."""
     directory = installation.identity

@@ -233,11 +233,15 @@ class Epoch:
 
     def readdressed(self, addresses: Mapping[int, str]) -> Epoch:
         """The stable epoch in which these devices (by id) are served elsewhere, and nothing else differs. Raises Refused for a joint one."""
+        return self.described(readdressed(self.devices, addresses))
+
+    def described(self, devices: tuple[Device, ...]) -> Epoch:
+        """The stable epoch in which the same devices are described so, and hold what they held. Raises Refused for a joint one."""
         _require(not self.joint, f"epoch {self.number} is in the middle of a change")
         return Epoch(
             self.number + 1,
             self.settings,
-            devices=readdressed(self.devices, addresses),
+            devices=devices,
             policies=self.policies,
             tables=self.tables,
             since=self.since,

@@ -142,7 +142,7 @@ def test_the_name_of_a_machine_is_safe_for_the_ring() -> None:
 
 @pytest.mark.parametrize(
     "named",
-    [{"name": "beta"}, {"zone": 7}, {"region": "mars"}, {"without": ("compute",)}],
+    [{"region": "mars"}, {"without": ("compute",)}],
 )
 def test_what_is_settled_at_the_first_start_is_not_ignored_later(
     tmp_path: Path, named: dict[str, object]

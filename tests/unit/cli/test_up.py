@@ -58,6 +58,8 @@ def known_at(installation: Installation) -> set[str]:
         ["--cluster-listen", "nonsense"],
         ["--cluster-listen", "127.0.0.1:65535"],
         ["--plain-links"],
+        ["--name", "no good"],
+        ["--name", "alpha", "--cluster-listen", "127.0.0.1:65535"],
         ["--object-port", "1999", "--api-port", "1999"],
     ],
 )
@@ -85,14 +87,14 @@ def test_a_keeper_that_has_moved_is_listed_at_its_new_address(tmp_path: Path) ->
 
 
 KILLED = """
-import itertools, os, pathlib, sys
+import itertools, json, os, pathlib, sys
 from cli.up import Installation, change
 writes = itertools.count()
 def die(event, _):
     if event == "os.rename" and next(writes) == int(sys.argv[3]):
         os._exit(9)
 sys.addaudithook(die)
-change(Installation(pathlib.Path(sys.argv[1])), {}, sys.argv[2], plain_links=False)
+change(Installation(pathlib.Path(sys.argv[1])), json.loads(sys.argv[4]), sys.argv[2], plain_links=False)
 """
 
 
@@ -101,7 +103,7 @@ def test_a_change_of_address_that_was_cut_off_is_finished_by_any_start(tmp_path:
     """Before whichever write. The ring would else keep addresses that no other node reaches."""
     for write in itertools.count():
         installation = alone(tmp_path / str(write))
-        words = (str(installation.data), f"127.0.0.2:{free_port('127.0.0.2')}", str(write))
+        words = (str(installation.data), f"127.0.0.2:{free_port('127.0.0.2')}", str(write), "{}")
         done = subprocess.run([sys.executable, "-B", "-c", KILLED, *words], check=False)
         assert done.returncode in {0, 9}
         change(installation, {}, None, plain_links=False)
@@ -112,6 +114,32 @@ def test_a_change_of_address_that_was_cut_off_is_finished_by_any_start(tmp_path:
         if not done.returncode:
             break
     assert write > 3
+
+
+@pytest.mark.slow
+def test_a_change_of_name_and_zone_is_whole_or_not_at_all(tmp_path: Path) -> None:
+    """Wherever it is cut off: a node that the ring knows by another name would serve no device. Nothing moves."""
+    for write in itertools.count():
+        installation = alone(tmp_path / str(write))
+        change(installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False)
+        store = RingStore(installation.ring)
+        before = store.current()
+        words = (str(installation.data), "", str(write), '{"node": "alpha", "zone": 7}')
+        done = subprocess.run([sys.executable, "-B", "-c", KILLED, *words], check=False)
+        assert done.returncode in {0, 9}
+        change(installation, {}, None, plain_links=False)
+        config, epoch, roster = installation.config(), store.current(), roster_of(installation)
+        assert epoch is not None
+        assert before is not None
+        places = {(one.node, one.zone) for one in (*epoch.devices, *store.draft().devices)}
+        places |= {(one.name, one.zone) for one in roster.members}
+        assert places == {(config.node, config.zone)} == {(roster.keeper, config.zone)}
+        assert epoch.tables == before.tables
+        if not done.returncode:
+            break
+    assert (write > 3, places) == (True, {("alpha", 7)})
+    with pytest.raises(Conflict, match="--zone changes"):
+        check_unchanged(installation, {"zone": 0}, {})
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts a file system")

@@ -1,0 +1,60 @@
+"""A host under another name is the same host."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import sqlalchemy as sa
+
+from apid import host_name
+from computed import hosts
+from core import rows
+from core.errors import Conflict
+from tests.compute_site import ComputeSite
+
+PAST = {"compute_console", "compute_verdict"}  # tell where something was
+HELD = {host_name.SERVERS.name, host_name.ATTACHMENTS.name}  # forbid another name
+
+
+@pytest.fixture
+def site(tmp_path: Path) -> Iterator[ComputeSite]:
+    made = ComputeSite(tmp_path)
+    yield made
+    made.close()
+
+
+def test_every_column_of_hosts_is_thought_of(site: ComputeSite) -> None:
+    def with_hosts(connection: sa.Connection) -> set[str]:
+        found = sa.inspect(connection).get_multi_columns().items()
+        return {table for (_, table), columns in found for one in columns if one["name"] == "host"}
+
+    async def look() -> set[str]:
+        async with site.database.read() as db:
+            return await db.run_sync(with_hosts)
+
+    assert HELD <= site.run(look()) <= {*host_name.NAMED, *PAST, *HELD}
+
+
+def test_a_host_without_servers_takes_another_name(site: ComputeSite) -> None:
+    """With its id and its aggregates; not one that another has."""
+    busy = site.show(site.boot()["id"])["OS-EXT-SRV-ATTR:host"]
+    free = next(name for name in site.agents if name != busy)
+    made = site.call("POST", "/os-aggregates", {"aggregate": {"name": "fast"}}, who="admin")
+    place = f"/os-aggregates/{made.body['aggregate']['id']}"
+    site.call("POST", f"{place}/action", {"add_host": {"host": free}}, who="admin")
+
+    async def rename(old: str, new: str) -> dict[str, str]:
+        async with site.database.write() as db:
+            await host_name.check_rename(db, old, new)
+            await host_name.rename(db, old, new)
+            return {row["name"]: row["id"] for row in await rows.rows(db, hosts.TABLE.select())}
+
+    with pytest.raises(Conflict, match="shelve"):
+        site.run(rename(busy, "alpha"))
+    with pytest.raises(Conflict, match="another host"):
+        site.run(rename(free, busy))
+    before, after = site.run(rename(free, "alpha")), site.run(rename("alpha", "beta"))
+    assert (after["beta"], free in before, "alpha" in after) == (before["alpha"], False, False)
+    assert site.call("GET", place, who="admin").body["aggregate"]["hosts"] == ["beta"]
