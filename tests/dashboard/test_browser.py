@@ -174,7 +174,7 @@ def test_the_main_flows_with_the_keyboard_alone(page: Any, tmp_path: Path) -> No
     page.wait_for_url("**/object?*")
     tab_to(page, "Make a link")
     page.keyboard.press("Enter")
-    assert "X-Amz-Signature" in page.locator("pre").first.text_content()
+    assert "X-Amz-Signature" in page.locator(".cmd pre").first.text_content()
     page.keyboard.type("gk")
     page.wait_for_url("**/console/keys")
     tab_to(page, "Make a key for S3")
