@@ -241,7 +241,8 @@ async def _preview(
     if element is None or not size:
         return None
     if element != "pre":
-        return Preview(element, _link(visit, account, bucket, name, DOWNLOAD_S))
+        judged = {"response-content-type": kind}  # whatever else its type says, or says by then
+        return Preview(element, _link(visit, account, bucket, name, DOWNLOAD_S, judged))
     if "content-encoding" in headers:
         return None
     wanted = {"Range": f"bytes=0-{BEGINNING_BYTES - 1}"}

@@ -81,6 +81,9 @@ def test_an_object_is_shown_and_runs_nowhere(admin: Visitor) -> None:
     [film] = page_of("video/mp4", "film").values("//video/@src")
     with urlopen(film, timeout=60) as answer:
         assert answer.read() == b"film"
+    [picture] = page_of("image/png;a=b, text/html", markup).values("//a[img]/@href")
+    with urlopen(picture, timeout=60) as answer:  # of several types browsers take the last
+        assert answer.headers["Content-Type"] == "image/png"
     assert (
         page_of("application/zip", markup).values("//*[@class='beginning' or @class='picture']")
         == []
