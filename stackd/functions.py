@@ -110,7 +110,7 @@ class Resolver:
     def __init__(self, scope: Scope, dialect: Dialect) -> None:
         self.scope = scope
         self._dialect = dialect
-        self._chars = 0
+        self.chars = 0
 
     def value(self, raw: Any, place: str) -> Any:
         """A value without functions. Raises TemplateFault."""
@@ -145,8 +145,8 @@ class Resolver:
 
     def count(self, chars: int, place: str) -> None:
         """So much is about to be made. Raises TemplateFault."""
-        self._chars += chars
-        if self._chars > RESULT_CHARS_MAX:
+        self.chars += chars
+        if self.chars > RESULT_CHARS_MAX:
             raise TemplateFault("its functions make too much of it", place)
 
     def text(self, raw: Any, place: str) -> Any:

@@ -20,6 +20,7 @@ from stackd.fault import ODD, TemplateFault
 from stackd.kinds.kind import Task
 from stackd.service import Service
 from stackd.stacks import FAILED, RESOURCES
+from stackd.wanted import without_secrets
 
 T = TypeVar("T")
 log = logging.getLogger("ringstack.stacks")
@@ -56,7 +57,8 @@ class Look:
             try:
                 await self.act(held)
             except TemplateFault as error:  # an older version took it, perhaps
-                await self.give_up(error.message)
+                secrets = self._stack["wanted"].get("secrets") or ()
+                await self.give_up(without_secrets(error.message, secrets))
             except ODD as error:
                 log.warning("%s of %s: %r", self._stack["action"], self._stack["id"], error)
                 await self.give_up(f"its template cannot be worked with ({type(error).__name__})")

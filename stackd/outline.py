@@ -10,7 +10,7 @@ import msgspec
 from core.rows import Row
 from stackd import stacks
 from stackd.fault import ODD, TemplateFault
-from stackd.functions import UNKNOWN
+from stackd.functions import RESULT_CHARS_MAX, UNKNOWN, weight
 from stackd.kinds.kind import Task
 from stackd.kinds.nested import Nested
 from stackd.kinds.table import properties_of
@@ -21,19 +21,31 @@ from stackd.template import RESOURCES_MAX
 from stackd.wanted import Design
 
 NOBODY = "None"  # the id of a stack that is not there
+CHARS_MAX = (
+    4 * RESULT_CHARS_MAX
+)  # of the properties of a stack with all within it, as one request works them out
 
 
 class Room:
-    """How many resources a stack may still have with all within it, as when it is made: a few templates that name each other make any number."""
+    """How many resources a stack may still have with all within it, as when it is made: a few templates that name each other make any number.
+
+    One request works all of them out and holds them, so together they are only so large, too.
+    """
 
     def __init__(self) -> None:
-        self._left = RESOURCES_MAX
+        self._left, self._written = RESOURCES_MAX, 0
+        self._taken: list[Design] = []
 
     def take(self, design: Design) -> None:
         """One more stack is looked into. Raises TemplateFault."""
         self._left -= len(design.resources)
         if self._left < 0:
             text = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
+            raise TemplateFault(text, kind="RequestLimitExceeded")
+        self._taken.append(design)
+        self._written += weight([one.properties for one in design.resources.values()])
+        if self._written + sum(one.made_chars for one in self._taken) > CHARS_MAX:
+            text = "The stacks within it are too much for one answer."
             raise TemplateFault(text, kind="RequestLimitExceeded")
 
 

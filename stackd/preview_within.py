@@ -6,7 +6,8 @@ import msgspec
 
 from core.rows import Row
 from stackd import preview, stacks
-from stackd.functions import has_unknown
+from stackd.expressions import Expressions
+from stackd.functions import Evaluate, has_unknown
 from stackd.kinds.amazon_stack import AmazonStack
 from stackd.kinds.kind import Task
 from stackd.outline import Room
@@ -22,17 +23,20 @@ async def levels(service: Service, stack: Row, room: Room) -> list[Level]:
     One whose properties are known later, or whose template is still to be fetched, is not looked into.
     """
     found: list[Level] = []
-    await _look_into(service, stack, room, found)
+    await _look_into(service, stack, room, Expressions(), found)
     return found
 
 
-async def _look_into(service: Service, stack: Row, room: Room, found: list[Level]) -> Design:
-    """Its design, which knows what will be there."""
+async def _look_into(
+    service: Service, stack: Row, room: Room, evaluate: Evaluate, found: list[Level]
+) -> Design:
+    """Its design, which knows what will be there. Expressions of all levels share their time."""
     async with service.database.read() as db:
         held = await stacks.resources_of(db, stack["id"])
-    design = await service.offload(stacks.design_of, stack)
-    room.take(design)
-    secrets = await service.offload(lambda: secrets_of(stacks.wanted_of(stack["wanted"])))
+    asked = await service.offload(stacks.wanted_of, stack["wanted"])
+    design = await service.offload(lambda: Design(asked, stacks.facts_of(stack), evaluate=evaluate))
+    await service.offload(room.take, design)
+    secrets = await service.offload(secrets_of, asked)
     changes: preview.Changes = {}
     found.append(({**stack, "wanted": {"secrets": secrets}}, changes))
     steps = preview.steps(design, held, changes)
@@ -45,6 +49,6 @@ async def _look_into(service: Service, stack: Row, room: Room, found: list[Level
         wanted = msgspec.to_builtins(await service.offload(kind.wanted, task))
         inner = {**await kind.inner(task), "wanted": wanted, "parent_resource": row["name"]}
         inner = stacks.with_files(inner, stack["wanted"]["files"])
-        within = await _look_into(service, inner, room, found)
+        within = await _look_into(service, inner, room, evaluate, found)
         preview.foresee(design, row, await service.offload(kind.foreseen, task, within))
     return design

@@ -37,6 +37,10 @@ REFERENCE = "OS::reference"  # among that: how others name it
 LATER = "OS::later"  # in a preview: it may tell by other names, too, when it has been changed
 CONSOLES = "console_urls"  # of a server: see `stackd.api.consoles`
 QUOTED_CHARS = 8  # by which a value is known
+OF_PARTS = {  # types of parameters of whose values a template passes on parts
+    "json": "json",
+    **dict.fromkeys(("comma_delimited_list", "CommaDelimitedList"), "comma_delimited_list"),
+}
 Facts = Mapping[str, Any]  # of a stack, by the names of parameters that every template has
 
 
@@ -125,8 +129,19 @@ def secrets_of(wanted: Wanted) -> tuple[str, ...]:
     given = {**wanted.environment.parameter_defaults, **wanted.environment.parameters}
     found = set(wanted.secrets)
     for name, schema in hidden_in(wanted.template).items():
-        found.add(str(given.get(name, schema.get("default", schema.get("Default", "")))))
+        value = given.get(name, schema.get("default", schema.get("Default", "")))
+        found.add(str(value))
+        if kind := OF_PARTS.get(str(schema.get("type", schema.get("Type")))):
+            with contextlib.suppress(TemplateFault):  # it is refused where it is used
+                found.update(_texts(parameters.converted({"type": kind}, value, name)))
     return tuple(sorted(one for one in found if len(one) >= QUOTED_CHARS // 2))
+
+
+def without_secrets(reason: str, secrets: Iterable[str]) -> str:
+    """Words on a refusal, unless they quote one of these, or its beginning."""
+    if any(one[:QUOTED_CHARS] in reason for one in secrets):
+        return "it was refused, with words that hold a hidden parameter"
+    return reason
 
 
 def hidden_in(template: Mapping[str, Any]) -> dict[str, Any]:
@@ -148,14 +163,14 @@ def without_hidden(wanted: Mapping[str, Any]) -> dict[str, Any]:
     return {**wanted, "environment": environment}
 
 
-def _beginnings(value: Any) -> Iterator[str]:
-    """By which a value is known, and each text in it."""
-    yield str(value)[:QUOTED_CHARS]
+def _texts(value: Any) -> Iterator[str]:
+    """A value as text, and each text in it."""
+    yield str(value)
     waiting = [value]
     while waiting:
         one = waiting.pop()
         if isinstance(one, str):
-            yield one[:QUOTED_CHARS]
+            yield one
         elif isinstance(one, dict | list):
             waiting += one.values() if isinstance(one, dict) else one
 
@@ -261,6 +276,11 @@ class Design:
                     row["data"].get("reference", row["physical_id"]), row["attributes"]
                 )
 
+    @property
+    def made_chars(self) -> int:
+        """How much its functions have made."""
+        return self._resolver.chars
+
     def afresh(self, evaluate: Evaluate) -> None:
         """What its functions have made so far, and the time that its expressions took, do not count against what comes now."""
         self.evaluate = evaluate
@@ -315,10 +335,10 @@ class Design:
     def _hidden(self) -> dict[str, str]:
         """Names of hidden parameters, by what they are known by."""
         return {
-            one: name
+            one[:QUOTED_CHARS]: name
             for name, schema in self.template.parameters.items()
             if schema.get("hidden")
-            for one in _beginnings(self.parameters[name])
+            for one in _texts(self.parameters[name])
             if len(one) >= QUOTED_CHARS // 2
         }
 
@@ -328,9 +348,7 @@ class Design:
         for at, size in itertools.product(range(len(reason) if self._hidden else 0), sizes):
             if name := self._hidden.get(reason[at : at + size]):
                 return f"it was refused, with words that hold the hidden parameter {name}"
-        if any(one[:QUOTED_CHARS] in reason for one in self._secrets):
-            return "it was refused, with words that hold a hidden parameter of the stack around it"
-        return reason
+        return without_secrets(reason, self._secrets)
 
     def reference(self, name: str) -> Any:
         """See `functions.Scope`."""

@@ -34,7 +34,7 @@ from stackd.parameters import check_immutable
 from stackd.preview_within import levels
 from stackd.rights import givers, is_closed
 from stackd.service import Service
-from stackd.wanted import Design, Wanted, secrets_of, without_hidden
+from stackd.wanted import Design, Wanted, secrets_of, without_hidden, without_secrets
 
 T = TypeVar("T")
 TOP = "/v1/{project_id}/stacks"
@@ -303,7 +303,7 @@ class Stacks:
             exported = await self._offload(design.exported)
             return _Change(await self._noted(call, asked, design), exported)
         except TemplateFault as error:
-            raise invalid(error) from None
+            raise _refusal(call, row, error) from None
 
     async def preview_update(self, call: Call) -> dict[str, Any]:
         """What an update would do to each resource; with `show_nested` to those of stacks within, too."""
@@ -312,15 +312,17 @@ class Stacks:
         async with self._database.read() as db:
             row = await found(db, call)
             held = await stacks.resources_of(db, row["id"])
+        if row["deleted_us"]:
+            raise stacks.absent(row["id"])
         change = await self._changed(call, row, held)
         try:
             own_, *within = await levels(self._service, {**row, "wanted": change.wanted}, Room())
         except Refused as error:
-            raise invalid(error) from None
-        told = view.masked(*own_)
+            raise _refusal(call, row, error) from None
+        told = view.changes(*own_)
         for inner, changes in within if call.query.flag("show_nested") else ():
             place = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
-            for what, several in view.masked(inner, changes).items():
+            for what, several in view.changes(inner, changes).items():
                 told[what] += [one | place for one in several]
         return {"resource_changes": told}
 
@@ -487,6 +489,13 @@ def _checked(row: Row) -> Design:
     design = stacks.design_of(row)
     check(design)
     return design
+
+
+def _refusal(call: Call, row: Row, error: Refused) -> StackFault:
+    """400 for a change of a stack, without what that hides from who asks."""
+    is_hidden = is_closed(row["wanted"], call.identity, row["project_id"])
+    secrets = secrets_of(stacks.wanted_of(row["wanted"])) if is_hidden else ()
+    return StackFault(400, error.code, without_secrets(error.message, secrets))
 
 
 def _check_change(row: Row) -> bool:

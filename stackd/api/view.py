@@ -21,6 +21,7 @@ from stackd.kinds.kind import own_name
 from stackd.kinds.nested import Nested
 from stackd.kinds.table import kind_of
 from stackd.masking import HIDDEN
+from stackd.preview import Changes
 from stackd.service import Service
 from stackd.template import Output
 from stackd.wanted import Design
@@ -69,6 +70,15 @@ def masked(row: Row, value: Any) -> Any:
     if not secrets:
         return value
     return masking.masked(value, re.compile("|".join(map(re.escape, secrets))))
+
+
+def changes(row: Row, found: Changes) -> Changes:
+    """The same of a preview, whose own words stay whatever is hidden. Pure."""
+    values = masked(row, [[list(one.values()) for one in several] for several in found.values()])
+    return {
+        what: [dict(zip(*pair, strict=True)) for pair in zip(several, told, strict=True)]
+        for (what, several), told in zip(found.items(), values, strict=True)
+    }
 
 
 BRIEF = sa.select(  # all of a stack but its templates, which may be megabytes
