@@ -65,7 +65,8 @@ class Snapshots:
         async with self._database.read() as db:
             stack, row = await self._one(db, call)
         if row["data"] and is_closed(row["data"], call.identity, stack["project_id"]):
-            row["data"] = masked({"wanted": row["data"]}, without_hidden(row["data"]))
+            told = without_hidden(row["data"])
+            row["data"] = await self._service.offload(masked, {"wanted": row["data"]}, told)
         return {"snapshot": shown(row)}
 
     async def create(self, call: Call) -> dict[str, Any]:

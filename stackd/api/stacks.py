@@ -260,9 +260,10 @@ class Stacks:
             found = await self._offload(outline, self._service, row, design)
         except TemplateFault as error:
             raise invalid(error) from None
-        shown = view.full(call, {**row, "id": NOBODY}, design, NOTHING)
-        secrets = {"secrets": secrets_of(stacks.wanted_of(row["wanted"]))}
-        return {"stack": {**shown, "resources": view.masked({"wanted": secrets}, found)}}
+        shown = await self._offload(view.full, call, {**row, "id": NOBODY}, design, NOTHING)
+        secrets = await self._offload(secrets_of, stacks.wanted_of(row["wanted"]))
+        found = await self._offload(view.masked, {"wanted": {"secrets": secrets}}, found)
+        return {"stack": {**shown, "resources": found}}
 
     async def show(self, call: Call) -> dict[str, Any]:
         """A stack with what it tells."""
@@ -271,16 +272,15 @@ class Stacks:
         told = NOTHING
         if design is not None and not row["deleted_us"]:
             told = await self._outputs(call, row, design)
-        return {"stack": view.full(call, row, design, told)}
+        return {"stack": await self._offload(view.full, call, row, design, told)}
 
     async def _changed(self, call: Call, row: Row, held: list[Row]) -> _Change:
         """What a request makes of a stack. Raises Fault 400."""
         body = call.body
         kept = row["wanted"]
         if SOURCES & body.keys() and is_closed(kept, call.identity, row["project_id"]):
-            kept = view.masked(
-                row, without_hidden(kept)
-            )  # a member's template could tell him what it is given
+            # a member's template could tell him what it is given
+            kept = await self._offload(view.masked, row, without_hidden(kept))
         former = stacks.wanted_of(kept)
         patch = call.request.method == "PATCH" or body.get("existing")
         if not patch and not (body.get("template") or body.get("template_url")):
@@ -319,10 +319,10 @@ class Stacks:
             own_, *within = await levels(self._service, {**row, "wanted": change.wanted}, Room())
         except Refused as error:
             raise _refusal(call, row, error) from None
-        told = view.changes(*own_)
+        told = await self._offload(view.changes, *own_)
         for inner, changes in within if call.query.flag("show_nested") else ():
             place = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
-            for what, several in view.changes(inner, changes).items():
+            for what, several in (await self._offload(view.changes, inner, changes)).items():
                 told[what] += [one | place for one in several]
         return {"resource_changes": told}
 
@@ -398,7 +398,8 @@ class Stacks:
         """All that another cloud, or another stack, needs to take it up."""
         async with self._database.read() as db:
             row = await found(db, call)
-            return _open(call, row, await handover.told(db, row))
+            told = await handover.told(db, row)
+        return await self._offload(_open, call, row, told)
 
     async def abandon(self, call: Call) -> Row:
         """The same, and the stack is no more; what it stood for stays."""
@@ -412,12 +413,12 @@ class Stacks:
             await exports.check_free(db, row)
             told = await handover.told(db, row)
             await handover.give_up(db, self._service, row)
-        return _open(call, row, told)
+        return await self._offload(_open, call, row, told)
 
     async def template(self, call: Call) -> Any:
         """Its template."""
         row = await self._row(call)
-        return view.masked(row, row["wanted"]["template"])
+        return await self._offload(view.masked, row, row["wanted"]["template"])
 
     async def environment(self, call: Call) -> dict[str, Any]:
         """Its environment."""
@@ -429,7 +430,7 @@ class Stacks:
             told[part] = {
                 name: HIDDEN if name in hidden else one for name, one in told[part].items()
             }
-        return {"event_sinks": [], **view.masked(row, told)}
+        return {"event_sinks": [], **await self._offload(view.masked, row, told)}
 
     async def files(self, call: Call) -> dict[str, str]:
         """Its files."""

@@ -65,11 +65,9 @@ def links(call: Call, row: Row, *more: str) -> list[dict[str, str]]:
 
 
 def masked(row: Row, value: Any) -> Any:
-    """A part of a stack without what the stack around it hides. Pure."""
-    secrets = sorted(filter(None, row["wanted"].get("secrets") or ()), key=len, reverse=True)
-    if not secrets:
-        return value
-    return masking.masked(value, re.compile("|".join(map(re.escape, secrets))))
+    """A part of a stack without what the stack around it hides. Pure; long for some templates."""
+    secrets = row["wanted"].get("secrets")
+    return masking.masked(value, masking.Texts(secrets)) if secrets else value
 
 
 def changes(row: Row, found: Changes) -> Changes:

@@ -374,13 +374,15 @@ class CloudFormation:
             stack_id = None
             if given.get("StackName"):
                 row = await self._stack(db, call, given["StackName"])
-                found, stack_id = masked(row, row["wanted"]["template"]), row["id"]
+                found, stack_id = row["wanted"]["template"], row["id"]
             if given.get("ChangeSetName"):
                 one = await change_sets.get(db, given["ChangeSetName"], stack_id)
                 await self._stack(db, call, one["stack_id"])
                 found = one["request"]["template"]
             elif stack_id is None:
                 raise invalid("StackName is missing")
+        if not given.get("ChangeSetName"):
+            found = await self._offload(masked, row, found)
         text = found if isinstance(found, str) else msgspec.json.encode(found).decode()
         return {"TemplateBody": text, "StagesAvailable": ["Original", "Processed"]}
 
