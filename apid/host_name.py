@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from blockd.service import BACKEND
+from blockd.serving import node_of
 from core import rows
 from core.database import Connection
 from core.errors import Conflict
@@ -25,11 +27,14 @@ NAMED = {  # table: its column with a host's name
         "host",
     ),
 }
+ENDS = {"block_service": ("", f"@{BACKEND}")}
 AGGREGATES = sa.table("compute_aggregate", sa.column("id"), sa.column("hosts", sa.JSON))
 SERVERS = sa.table(
     "compute_server", sa.column("host"), sa.column("old_host"), sa.column("deleted_us")
 )
-ATTACHMENTS = sa.table("block_attachment", sa.column("host"))
+ATTACHMENTS = sa.table(
+    "block_attachment", sa.column("id"), sa.column("host"), sa.column("connection", sa.JSON)
+)
 
 
 async def check_rename(db: Connection, old: str, new: str) -> None:
@@ -41,8 +46,8 @@ async def check_rename(db: Connection, old: str, new: str) -> None:
         raise Conflict("InUse", f"servers are on {old}: {way}")
     if ATTACHMENTS.name in there and await rows.count(db, ATTACHMENTS, ATTACHMENTS.c.host == old):
         raise Conflict("InUse", f"volumes are attached to {old}: detach them first")
-    for table, column in _columns(there):
-        if await rows.count(db, table, column == new):
+    for table, column, end in _columns(there):
+        if await rows.count(db, table, column == new + end):
             raise Conflict(
                 "NameTaken", f"this cloud knows another host as {new}: choose another name"
             )
@@ -51,13 +56,20 @@ async def check_rename(db: Connection, old: str, new: str) -> None:
 async def rename(db: Connection, old: str, new: str) -> None:
     """After `check_rename`. May be repeated."""
     there = await _tables(db)
-    for table, column in _columns(there):
-        await db.execute(table.update().where(column == old).values({column: new}))
+    for table, column, end in _columns(there):
+        await db.execute(table.update().where(column == old + end).values({column: new + end}))
     for row in await rows.rows(db, sa.select(AGGREGATES)) if AGGREGATES.name in there else ():
         hosts = [new if one == old else one for one in row["hosts"]]
         await db.execute(
             AGGREGATES.update().where(AGGREGATES.c.id == row["id"]).values(hosts=hosts)
         )
+    # what it serves to other machines, or holds for shelved servers, it goes on serving
+    for row in await rows.rows(db, sa.select(ATTACHMENTS)) if ATTACHMENTS.name in there else ():
+        if node_of(row) == old:
+            told = {**row["connection"], "data": {**row["connection"]["data"], "node": new}}
+            await db.execute(
+                ATTACHMENTS.update().where(ATTACHMENTS.c.id == row["id"]).values(connection=told)
+            )
 
 
 async def _tables(db: Connection) -> set[str]:
@@ -65,6 +77,7 @@ async def _tables(db: Connection) -> set[str]:
     return set(await db.run_sync(lambda connection: sa.inspect(connection).get_table_names()))
 
 
-def _columns(there: set[str]) -> list[tuple[sa.TableClause, sa.ColumnClause[str]]]:
+def _columns(there: set[str]) -> list[tuple[sa.TableClause, sa.ColumnClause[str], str]]:
+    """Each with what follows the name in it."""
     tables = [sa.table(name, sa.column(NAMED[name])) for name in sorted(NAMED.keys() & there)]
-    return [(table, table.c[0]) for table in tables]
+    return [(table, table.c[0], end) for table in tables for end in ENDS.get(table.name, ("",))]

@@ -26,7 +26,6 @@ from ring.store import RingStore
 
 ANSWER_S = 10.0
 UNDER_WAY = "readdressing"  # in the data directory, until ring and list of nodes have the address of the settings
-RENAMING = "renaming"  # the same for name and zone, with the former ones: see `cli.rename`
 
 
 def open_to_others(installation: Installation, listen: str, *, plain_links: bool) -> None:

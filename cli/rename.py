@@ -9,14 +9,13 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from apid import host_name
-from cli.readdress import RENAMING
 from core.database import Connection, Database
 from core.errors import Conflict
-from core.installation import Config, Installation
+from core.installation import RENAMING, Config, Installation
 from core.real import write_durably
 from core.roster import Member, check_member
 from core.trust import ROSTER
-from noded import keeper
+from noded import keeper, keepsake
 from ring.device import Device
 from ring.store import RingStore
 
@@ -34,26 +33,42 @@ def check_rename(installation: Installation, wanted: Config) -> None:
         )
     if roster is not None and wanted.node in roster.removed:
         raise Conflict("NodeRemoved", f"node {wanted.node} was removed: choose another name")
-    if current.joint or store.draft().devices != current.devices:
+    known = keepsake.known_later(installation)
+    if known is not None and (known.node, known.zone) != (wanted.node, wanted.zone):
+        raise Conflict("OlderCopy", keepsake.older_than(installation, known))
+    if current.joint or store.goal() is not None:
+        raise Conflict(
+            "RingChanges",
+            "a change of the ring is under way: start as before, and wait for its end",
+        )
+    if store.draft().devices != current.devices:
         raise Conflict("Staged", "a change of the ring is staged: apply or undo it first")
     if wanted.zone != config.zone and any(one.zone != config.zone for one in current.devices):
         raise Conflict(
             "Zones", "the devices of this node have zones of their own: leave --zone out"
         )
     if wanted.node != config.node:
-        _in_database(installation, lambda db: host_name.check_rename(db, config.node, wanted.node))
+        _in_database(
+            installation,
+            wanted.database,
+            lambda db: host_name.check_rename(db, config.node, wanted.node),
+        )
 
 
-def rename(installation: Installation, name: str, zone: int) -> None:
+def rename(installation: Installation, wanted: Config) -> None:
     """After `check_rename`."""
     config = installation.config()
     write_durably(installation.data / RENAMING, msgspec.json.encode((config.node, config.zone)))
-    installation.write_config(msgspec.structs.replace(config, node=name, zone=zone))
+    installation.write_config(
+        msgspec.structs.replace(
+            config, node=wanted.node, zone=wanted.zone, database=wanted.database
+        )
+    )
     follow_name(installation)
 
 
-def follow_name(installation: Installation) -> None:
-    """Bring all else to the name and the zone that the settings have. May be cut off and repeated."""
+def follow_name(installation: Installation, database: str = "") -> None:
+    """Bring all else to the name and the zone that the settings have; `database`: where that has gone since. May be cut off and repeated."""
     note, config = installation.data / RENAMING, installation.config()
     name, zone = msgspec.json.decode(note.read_bytes(), type=tuple[str, int])
 
@@ -74,13 +89,17 @@ def follow_name(installation: Installation) -> None:
             store.publish(current.described(renamed(current.devices)))
         if (installation.identity / ROSTER).exists():
             keeper.take_name(installation, config)
-    _in_database(installation, lambda db: host_name.rename(db, name, config.node))
+    if name != config.node:
+        url = database or config.database
+        _in_database(installation, url, lambda db: host_name.rename(db, name, config.node))
     note.unlink()
 
 
-def _in_database(installation: Installation, work: Callable[[Connection], Awaitable[None]]) -> None:
+def _in_database(
+    installation: Installation, url: str, work: Callable[[Connection], Awaitable[None]]
+) -> None:
     """One transaction, if there is a database yet. Raises Unavailable."""
-    url, file = installation.config().database, installation.data / "cloud.db"
+    file = installation.data / "cloud.db"
 
     async def run() -> None:
         database = Database(url or f"sqlite+aiosqlite:///{file}")

@@ -24,19 +24,13 @@ from cli.install import REGION, default_proxy_count, device_paths, install
 from cli.listener import listener_at
 from cli.options import data_option, without_option
 from cli.public_address import keep_own_certificate, public_options
-from cli.readdress import (
-    RENAMING,
-    check_addresses,
-    check_cluster_listen,
-    follow_address,
-    open_to_others,
-)
+from cli.readdress import check_addresses, check_cluster_listen, follow_address, open_to_others
 from cli.whose import default_data, remember
 from core import keyring
 from core.ballast import LEFT_BYTES
 from core.daemon_state import STOPPED, DaemonState
 from core.errors import Conflict, Refused, RingstackError, Unavailable
-from core.installation import Config, Installation, doors_of, identity_url, object_url
+from core.installation import RENAMING, Config, Installation, doors_of, identity_url, object_url
 from core.real import RealEnv, make_directory
 from core.trust import AUTHORITY_KEY, ROSTER
 from ring.store import RingStore, local_devices
@@ -203,7 +197,7 @@ def change(
     if (installation.data / RENAMING).exists():
         from cli.rename import follow_name
 
-        follow_name(installation)
+        follow_name(installation, place.get("database", ""))
     config, wanted = installation.config(), moved(installation, place)
     is_renamed = (wanted.node, wanted.zone) != (config.node, config.zone)
     if is_renamed:
@@ -220,7 +214,7 @@ def change(
     if cluster_listen:
         open_to_others(installation, cluster_listen, plain_links=plain_links)
     if is_renamed:
-        rename(installation, wanted.node, wanted.zone)
+        rename(installation, wanted)
     move(installation, place)
 
 

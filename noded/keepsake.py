@@ -7,6 +7,7 @@ devices know better is taken from them: so the machine neither looks for nodes t
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
 from pathlib import Path
 
@@ -17,6 +18,7 @@ from core.installation import IDENTITY, Installation
 from core.real import write_durably
 from core.roster import decode_signed
 from core.trust import ROSTER, Trust
+from ring.device import Device
 from ring.file import decode_epoch
 from ring.local import devices_of
 from ring.store import RingStore
@@ -48,25 +50,56 @@ def device_paths(installation: Installation) -> list[Path]:
     return found
 
 
+def known_later(installation: Installation) -> Device | None:
+    """One of this machine's devices as the newest ring on them has it, when this directory is older than that ring."""
+    ours = RingStore(installation.ring).current()
+    if ours is None:
+        return None
+    own = {(one.id, one.path) for one in devices_of(ours.devices, installation.config().node)}
+    newest = ours
+    for path in device_paths(installation):
+        with contextlib.suppress(Corrupt, OSError):  # `take_newer` says so
+            ring = decode_epoch((path / RING).read_bytes(), f"the ring on {path}")
+            newest = ring if ring.number > newest.number else newest
+    known = (one for one in newest.devices if (one.id, one.path) in own)
+    return None if newest is ours else next(known, None)
+
+
+def older_than(installation: Installation, known: Device) -> str:
+    """What to do with a directory that is older than the ring on its devices."""
+    return (
+        f"{installation.data} is older than the ring on its devices, where this machine is {known.node}: "
+        f"start it so (`ringstack up --name {known.node} --zone {known.zone}`), or put back a later copy"
+    )
+
+
 def take_newer(installation: Installation) -> None:
     """Take the newest ring and list of nodes that the devices have. What cannot be read is passed over: others may tell it.
 
-    Raises Refused when this directory is from before the cluster: without the authority's key nobody could be believed.
+    Raises Refused when this directory is from before the cluster: without the authority's key nobody could be believed. So it does when it
+    is from before the machine took another name.
     """
     store, trust = RingStore(installation.ring), Trust(installation.identity)
-    node = installation.config().node
+    node, known = installation.config().node, known_later(installation)
+    if known is not None and known.node != node:
+        raise Refused("OlderThanName", older_than(installation, known))
     for path in device_paths(installation):
         try:
             if (path / RING).exists():
                 ring = decode_epoch((path / RING).read_bytes(), f"the ring on {path}")
-                others = sorted({device.node for device in ring.devices} - {node})
-                if others and not trust.exists:
+                nodes = {device.node for device in ring.devices}
+                others, is_newer = (
+                    sorted(nodes - {node}),
+                    ring.number > max(store.numbers(), default=0),
+                )
+                # an older ring of one node may have this one's former name
+                if others and not trust.exists and (is_newer or len(nodes) > 1):
                     raise Refused(
                         "OlderThanCluster",
                         f"{installation.data} is a copy from before other machines joined, and the devices here belong to a "
                         f"cluster with {', '.join(others)}: put back a later copy, which has a directory `identity`",
                     )
-                if ring.number > max(store.numbers(), default=0):
+                if is_newer:
                     log.warning("%s knows ring %d, which is newer than ours", path, ring.number)
                     store.keep(ring)
             if trust.exists and (path / ROSTER).exists():

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from apid.operate.live import Live, Voices, bytes_of_moves
 from apid.operate.ring_facts import cannot_lose, staged_changes
 from core.errors import Conflict, NotFound, Refused
-from core.installation import IDENTITY, Installation
+from core.installation import IDENTITY, RENAMING, Installation
 from core.real import check_writable, leave_to_owner, make_directory
 from core.trust import Trust
 from ring.device import Device
@@ -77,7 +77,9 @@ class Planned(NamedTuple):
 
 
 def check_keeper(installation: Installation) -> None:
-    """Refuse to change the ring anywhere but on the node that keeps it. Raises Conflict."""
+    """Refuse to change the ring anywhere but on the node that keeps it, and while that is between two names. Raises Conflict."""
+    if (installation.data / RENAMING).exists():
+        raise Conflict("Renaming", "a change of name or zone was cut off: `ringstack up` ends it")
     if not installation.exists or installation.config().cluster_listen is None:
         return
     keeper = Trust(installation.identity).roster().keeper

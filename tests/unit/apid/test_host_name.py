@@ -12,6 +12,7 @@ from apid import host_name
 from computed import hosts
 from core import rows
 from core.errors import Conflict
+from tests.block_site import BlockSite
 from tests.compute_site import ComputeSite
 
 PAST = {"compute_console", "compute_verdict"}  # tell where something was
@@ -58,3 +59,35 @@ def test_a_host_without_servers_takes_another_name(site: ComputeSite) -> None:
     before, after = site.run(rename(free, "alpha")), site.run(rename("alpha", "beta"))
     assert (after["beta"], free in before, "alpha" in after) == (before["alpha"], False, False)
     assert site.call("GET", place, who="admin").body["aggregate"]["hosts"] == ["beta"]
+
+
+@pytest.fixture
+def blocks(tmp_path: Path) -> Iterator[BlockSite]:
+    made = BlockSite(tmp_path)
+    yield made
+    made.close()
+
+
+async def renamed(site: BlockSite, old: str, new: str) -> None:
+    async with site.database.write() as db:
+        await host_name.check_rename(db, old, new)
+        await host_name.rename(db, old, new)
+
+
+def test_what_a_node_serves_to_others_is_asked_of_it_by_its_new_name(blocks: BlockSite) -> None:
+    """Flushes, snapshots and the end of an attachment go to the node that its connection names. Shelved servers have such."""
+    given = {"volume_uuid": blocks.make("volume", size=1)["id"], "connector": {"host": "laptop"}}
+    made = blocks.call("POST", "/attachments", {"attachment": given}).body["attachment"]
+    blocks.run(renamed(blocks, "node1", "alpha"))
+    shown = blocks.call("GET", f"/attachments/{made['id']}").body["attachment"]
+    assert shown["connection_info"] == {**made["connection_info"], "node": "alpha"}
+
+
+def test_a_frozen_backend_stays_so(blocks: BlockSite) -> None:
+    async def frozen() -> list[str]:
+        async with blocks.database.read() as db:
+            return list(await db.scalars(sa.text("SELECT host FROM block_service WHERE frozen")))
+
+    assert blocks.admin("PUT", "/os-services/freeze", {"host": "node1@ringstack"}).status == 200
+    blocks.run(renamed(blocks, "node1", "alpha"))
+    assert blocks.run(frozen()) == ["alpha@ringstack"]

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import itertools
+import json
 import os
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -11,14 +13,18 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from apid.operate import ring_change
 from cli.main import main
 from cli.up import CONNECTIONS, change, check_unchanged, free_port, move, start
 from core import keyring
-from core.errors import Conflict, Unavailable
-from core.installation import Installation
+from core.errors import Conflict, Refused, Unavailable
+from core.installation import IDENTITY, Installation
 from core.real import RealEnv
+from noded import keepsake
 from noded.keeper import roster_of
-from ring.store import RingStore
+from ring.file import encode_epoch
+from ring.goal import Goal
+from ring.store import RingStore, local_devices
 from tests.small_disk import fill, small_disk
 from tests.unit.cli.test_install import elsewhere, made
 
@@ -140,6 +146,87 @@ def test_a_change_of_name_and_zone_is_whole_or_not_at_all(tmp_path: Path) -> Non
     assert (write > 3, places) == (True, {("alpha", 7)})
     with pytest.raises(Conflict, match="--zone changes"):
         check_unchanged(installation, {"zone": 0}, {})
+
+
+def rename(installation: Installation, **place: object) -> None:
+    change(installation, place, None, plain_links=False)
+
+
+def as_if_run(installation: Installation) -> None:
+    """Each device keeps the ring that it has followed."""
+    epoch = RingStore(installation.ring).current()
+    assert epoch is not None
+    for one in epoch.devices:
+        path = installation.device_path(one.path)
+        path.mkdir(parents=True, exist_ok=True)
+        identity = {"device": one.id, "installation": installation.config().installation}
+        (path / IDENTITY).write_text(json.dumps(identity))
+        (path / keepsake.RING).write_bytes(encode_epoch(epoch))
+
+
+def test_the_former_name_on_the_devices_is_no_other_machine(tmp_path: Path) -> None:
+    installation = alone(tmp_path)
+    as_if_run(installation)
+    rename(installation, node="alpha")
+    keepsake.take_newer(installation)
+    assert len(keepsake.device_paths(installation)) == 3
+
+
+@pytest.mark.parametrize("opened", [False, True])
+def test_a_copy_from_before_a_new_name_takes_that_one_alone(tmp_path: Path, opened: bool) -> None:
+    """Under another it would serve no device, or make a second ring of the same number."""
+    for one in "abc":
+        (tmp_path / one).mkdir()
+    installation = made(tmp_path / "data", *(str(tmp_path / one) for one in "abc"))
+    move(installation, elsewhere("127.0.0.1"))
+    if opened:
+        change(installation, {}, f"127.0.0.2:{free_port('127.0.0.2')}", plain_links=False)
+    shutil.copytree(installation.data, tmp_path / "copy")
+    rename(installation, node="alpha", zone=7)
+    as_if_run(installation)
+    copy = Installation(tmp_path / "copy")
+    with pytest.raises(Refused, match="--name alpha --zone 7"):
+        keepsake.take_newer(copy)
+    with pytest.raises(Conflict, match="--name alpha --zone 7"):
+        rename(copy, node="beta")
+    rename(copy, node="alpha", zone=7)
+    keepsake.take_newer(copy)
+    assert len(keepsake.device_paths(copy)) == 3
+
+
+def test_a_ring_on_its_way_keeps_its_names(tmp_path: Path) -> None:
+    """Its goal, and the ring to turn back to, have the former ones."""
+    installation = alone(tmp_path)
+    store = RingStore(installation.ring)
+    store.write_goal(Goal(store.draft(), 0, max(store.numbers()), 0, 0))
+    with pytest.raises(Conflict, match="under way"):
+        rename(installation, node="alpha")
+
+
+def test_the_ring_is_not_changed_between_two_names(tmp_path: Path) -> None:
+    """A device that was staged under one of them, or a goal, would stay so."""
+    installation = alone(tmp_path)
+    with RingStore(installation.ring).locked(), pytest.raises(Conflict, match="another command"):
+        rename(installation, node="alpha")
+    with pytest.raises(Conflict, match="ringstack up"):
+        ring_change.set_weight(installation, "0", 50)
+    rename(installation)
+    ring_change.set_weight(installation, "0", 50)
+
+
+def test_a_new_name_goes_to_the_database_where_it_is_now(tmp_path: Path) -> None:
+    """Also one that was cut off: no start could else say where that is."""
+    gone, there = (f"sqlite+aiosqlite:///{tmp_path}/{one}.db" for one in ("gone/cloud", "cloud"))
+    installation = alone(tmp_path / "data")
+    move(installation, {"database": gone})
+    rename(installation, zone=7)  # which no row has
+    rename(installation, node="alpha", database=there)
+    with RingStore(installation.ring).locked(), pytest.raises(Conflict, match="another command"):
+        rename(installation, node="beta")
+    move(installation, {"database": gone})
+    rename(installation, database=there)
+    assert installation.config().database == there
+    assert {one.node for one in local_devices(installation)} == {"beta"}
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="mounts a file system")
