@@ -14,7 +14,7 @@ from urllib.parse import quote, unquote, urlencode
 
 import msgspec
 
-from core.errors import NotFound, Refused
+from core.errors import NotFound, Refused, Unavailable
 from core.http_message import Response
 from core.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
 from dashboard import access
@@ -224,7 +224,7 @@ async def one_object(visit: Visit, link: str = "", life: str = "") -> Response:
 
 
 class Preview(NamedTuple):
-    """An object on its page: the element, and a link to it or the beginning of its text."""
+    """An object on its page: the element, and a link to it, the beginning of its text, or (`p`) why that is missing."""
 
     element: str
     content: str
@@ -250,6 +250,8 @@ async def _preview(
         found = await Bucket(visit, account, bucket).ask("GET", name, headers=wanted)
     except Refused:
         return None
+    except Unavailable as error:  # the rest of the page is needed most then
+        return Preview("p", f"Its text cannot be read now: {error.message}")
     return Preview(element, found.body.decode(errors="replace"), size > BEGINNING_BYTES)
 
 

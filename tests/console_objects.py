@@ -12,6 +12,7 @@ from core import identity_wire as wire
 from core.api.client import Reply
 from core.authenticator import Authenticator
 from core.env import Env
+from core.errors import Unavailable
 from core.http import Request
 from core.identity import Identity
 from core.identity_link import IdentityLink
@@ -67,12 +68,15 @@ class Objects:
         self._front = Front(env, *dialects, metrics=Metrics(), access=SilentLog())
         self.model, self.traffic = model, self._front.traffic
         self.calls: list[str] = []
+        self.cut_off = ""  # a header whose requests get no answer
 
     async def call(
         self, method: str, path: str, body: bytes = b"", *, headers: dict[str, str]
     ) -> Reply:
         """One request."""
         self.calls.append(f"{method} {path.partition('&X-Amz-')[0]}")
+        if self.cut_off in headers:
+            raise Unavailable("NoAnswer", "the object store does not answer")
         path, _, query = path.partition("?")
         sent = {name.lower().encode(): one.encode("latin-1") for name, one in headers.items()}
         sent.setdefault(b"host", b"localhost")

@@ -401,3 +401,19 @@ def test_no_form_fails_whatever_it_is_sent(site: ConsoleSite, admin: Person) -> 
         ]
         failed += [(view, one.status, one.main) for one in found if one.status >= 500]
     assert failed == []
+
+
+def test_an_object_whose_text_cannot_be_read_has_its_page(site: ConsoleSite, admin: Person) -> None:
+    bucket = Made(site, admin, "unread")
+    bucket.ask("PUT", "a.txt", b"words")
+    assert site.objects is not None
+    site.objects.cut_off = "Range"
+    try:
+        page = admin.get(f"{bucket.place}/object?name=a.txt")
+    finally:
+        site.objects.cut_off = ""
+    assert (page.status, "cannot be read now" in page.main, "5 bytes" in page.main) == (
+        200,
+        True,
+        True,
+    )
