@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ipaddress
+import os
 import socket
 from collections.abc import AsyncIterator, Container, Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING, Any
@@ -86,6 +87,10 @@ def _as_unavailable() -> Iterator[None]:
         yield
     except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError) as error:
         reason = getattr(error, "os_error", "no answer in time")
+        if (
+            isinstance(reason, ConnectionError) and reason.errno
+        ):  # of which asyncio tells the number alone
+            reason = os.strerror(reason.errno)
         raise Unavailable("NoConnection", f"the server cannot be reached: {reason}") from None
     except aiohttp.ClientPayloadError:
         raise Unavailable("Truncated", "the server ended the connection too early") from None
