@@ -73,11 +73,24 @@ async def repair(cluster: LocalCluster) -> Done:
     raise AssertionError("no pass was complete")
 
 
-def replicas_agree(cluster: LocalCluster) -> None:
+def are_alike(cluster: LocalCluster) -> bool:
     devices = {number: server.devices[number] for number, server in cluster.servers.items()}
     for range_id in {one for device in devices.values() for one in device.ranges()}:
         replicas = cluster.epoch.primaries(cluster.epoch.partition(range_id), 3)
-        assert len({devices[one.id].stats(range_id).digest for one in replicas}) == 1
+        if len({devices[one.id].stats(range_id).digest for one in replicas}) != 1:
+            return False
+    return True
+
+
+def replicas_agree(cluster: LocalCluster) -> None:
+    assert are_alike(cluster)
+
+
+async def all_have_it(cluster: LocalCluster) -> None:
+    """A write is answered when a majority has it: wait for the third replica."""
+    async with asyncio.timeout(20):
+        while not are_alike(cluster):
+            await asyncio.sleep(0.001)
 
 
 def run(root: Path, scenario: Callable[[LocalCluster], Awaitable[None]]) -> None:
@@ -313,7 +326,7 @@ def test_what_rots_where_nobody_else_has_any_is_settled(tmp_path: Path) -> None:
         where = ObjectName(ACCOUNT, "plain", "o")
         await cluster.store.put_object(where, pieces(b"x"), draft)
         await cluster.store.delete_object(where)
-        await asyncio.sleep(0.1)
+        await all_have_it(cluster)
         devices = [server.devices[number] for number, server in cluster.servers.items()]
         holders = {
             device.identity.device: (device, key, value)
@@ -333,6 +346,7 @@ def test_what_rots_where_nobody_else_has_any_is_settled(tmp_path: Path) -> None:
         assert first.status().damaged == 1
         assert await heal(cluster.cluster, cluster.store, Pace(PACE)) == (1, 0)
         assert first.status().damaged == 0
+        await all_have_it(cluster)
         assert await repair(cluster) == Done(0, 0, 0, complete=True)
         replicas_agree(cluster)
 
