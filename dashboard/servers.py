@@ -26,6 +26,7 @@ CONTROLS = re.compile(
     r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b\][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1b[ -/]*[0-~]?|[\0-\x08\x0b-\x1f\x7f]"
 )
 DETACH_S = 30  # for so long a page waits for a disk to go
+IMAGES_MAX = 100  # of one kind, to choose from
 NEW_KEY = "*"  # no key has this name
 ACTIONS: dict[str, Any] = {
     "start": {"os-start": None},
@@ -202,13 +203,24 @@ def usable(visit: Visit, known: list[dict[str, Any]]) -> list[dict[str, Any]]:
 
 async def _images(visit: Visit) -> list[dict[str, Any]]:
     """The project's images, then everybody's, then what others share: administrators are told all projects', of whatever name."""
-    kinds = [f"owner={visit.session.project_id}", "visibility=public", "visibility=shared"]
-    if not visit.session.is_admin:
-        kinds = ["sort=name:asc"]  # who is told of nothing else
-    top = "/image/v2/images?status=active&limit=100"
-    replies = await asyncio.gather(*(visit.ask("GET", f"{top}&{kind}") for kind in kinds))
-    found = [one for reply in replies for one in checked(IMAGE, reply).body["images"]]
-    return list({one["id"]: one for one in found}.values())
+
+    async def listed(query: str) -> list[dict[str, Any]]:
+        reply = await visit.ask("GET", f"/image/v2/images?status=active&limit={IMAGES_MAX}&{query}")
+        return list(checked(IMAGE, reply).body["images"])
+
+    found = await listed("sort=name:asc")
+    if not visit.session.is_admin:  # who is told of nothing else
+        return found
+    kinds = [
+        ("owner", visit.session.project_id),
+        ("visibility", "public"),
+        ("visibility", "shared"),
+    ]
+    if len(found) < IMAGES_MAX:
+        parts = [[one for one in found if one[name] == value] for name, value in kinds]
+    else:  # others' images may have pushed them out of one list
+        parts = await asyncio.gather(*(listed(f"{name}={value}") for name, value in kinds))
+    return list({one["id"]: one for part in parts for one in part}.values())
 
 
 async def make_server(visit: Visit) -> Response:

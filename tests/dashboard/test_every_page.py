@@ -38,14 +38,15 @@ def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ConsoleSite]:
 
 
 def test_a_page_asks_few_times(site: ConsoleSite) -> None:
-    """Whoever has nothing yet sees it all the same. (Administrators ask for images by owner: two times more.)"""
+    """Whoever has nothing yet sees it all the same."""
+    site.add_host()  # or the form for a server would not be there
     member, admin = Person(site, "demo", "demo"), Person(site)
     asked = {}
     for method, path in PAGES:
         if method == "GET" and "{" not in path:
-            person = admin if path.startswith(OPERATED) else member
-            assert person.get(f"/console{path}").status == 200
-            asked[path] = len(site.calls)
+            for person in (admin,) if path.startswith(OPERATED) else (admin, member):
+                assert person.get(f"/console{path}").status == 200
+                asked[path] = max(asked.get(path, 0), len(site.calls))
     assert {path for path, count in asked.items() if count > API_CALLS_MAX} == set()
 
 
