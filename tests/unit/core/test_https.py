@@ -18,7 +18,7 @@ from core.forwarded import TrustedProxies
 from core.http import Request, Response
 from core.server_certificate import ServerCertificate
 from core.tls_transport import PIECE_BYTES, SILENT_RECORDS_MAX, TlsTransport
-from tests.http_servers import each_server, new_server  # noqa: F401 - a fixture
+from tests.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
 from tests.unit.core.test_http import read_answer, run
 
 NOW = dt.datetime.now(dt.UTC)
@@ -327,7 +327,7 @@ def test_without_a_certificate_tls_is_no_request():
     async def work():
         server = new_server(tell)
         port = await server.listen("127.0.0.1", 0)
-        assert (await ask(port, b"\x16\x03\x01\r\n\r\n"))[0] in {400, 405}
+        assert (await ask(port, b"\x16\x03\x01\r\n\r\n"))[0] == (405 if is_engine() else 400)
         await server.stop(0.05)
 
     run(work())
