@@ -85,6 +85,14 @@ def absent(name: str) -> StackFault:
     return StackFault(404, "EntityNotFound", f"The Stack ({name[:255]}) could not be found.")
 
 
+def tree(stack_id: str, depth: int = DEPTH_MAX) -> sa.CompoundSelect[Any]:
+    """Ids of a stack and of those within it, so many levels deep; also of those that have gone."""
+    levels = [sa.select(TABLE.c.id).where(TABLE.c.id == stack_id).correlate(None)]
+    for _ in range(depth):
+        levels.append(sa.select(TABLE.c.id).where(TABLE.c.owner_id.in_(levels[-1])).correlate(None))
+    return sa.union_all(*levels)
+
+
 async def resources_of(db: Connection, *stack_ids: str) -> list[Row]:
     """Their resources, oldest first."""
     return await rows.among(db, RESOURCES, "stack_id", stack_ids, "created_us", "id")

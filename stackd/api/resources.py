@@ -31,6 +31,7 @@ from stackd.service import Service
 
 ROUNDS = {"suspend": stacks.SUSPEND, "resume": stacks.RESUME, "check": stacks.CHECK}
 ACTIONS = (*ROUNDS, "cancel_update", "cancel_without_rollback")
+EVENTS_LISTED_MAX = 5000  # in one answer; a marker leads to more
 OF_RESOURCES = {  # filters of a list, with their columns
     **{name: name for name in ("name", "type", "status", "action", "id")},
     "physical_resource_id": "physical_id",
@@ -70,12 +71,10 @@ class Resources:
 
     async def index(self, call: Call) -> dict[str, Any]:
         """All of them; with `nested_depth` those of stacks within, too."""
-        depth = call.query.get("nested_depth") or "0"
-        if not depth.isascii() or not depth.isdigit():
-            raise bad_request(f"Only integer is allowed for nested_depth, not {depth[:20]}.")
+        depth = _number(call, "nested_depth", 0, stacks.DEPTH_MAX)
         async with self._database.read() as db:
             row = await found(db, call)
-            held = await self._within(db, row, min(int(depth), stacks.DEPTH_MAX))
+            held = await self._within(db, row, depth)
         known = {*OF_RESOURCES, "nested_depth", "with_detail"}
         if others := sorted({name for name, _ in call.query.fields} - known):
             raise bad_request(f"Invalid filter parameters {others!r:.200}")
@@ -220,25 +219,32 @@ class Resources:
         await stacks.look_now(db, self._service, owner["root_id"])
 
     async def events(self, call: Call) -> dict[str, Any]:
-        """What has happened, the earliest first."""
+        """What has happened, the earliest first; with `nested_depth` in the stacks within, too, also in those that have gone."""
+        depth, held = _number(call, "nested_depth", 0, stacks.DEPTH_MAX), stacks.EVENTS.c
+        limit = _number(call, "limit", EVENTS_LISTED_MAX, EVENTS_LISTED_MAX)
+        order, descending = _order(call, is_nested=bool(depth))
+        conditions = [held[name].in_(values) for name, values in _filters(call, OF_EVENTS).items()]
+        if "resource_name" in call.variables:
+            conditions.append(held.resource_name == call.variables["resource_name"])
         async with self._database.read() as db:
-            owner = await found(db, call)
-            conditions = [stacks.EVENTS.c.stack_id == owner["id"]]
-            for column, values in _filters(call, OF_EVENTS).items():
-                conditions.append(stacks.EVENTS.c[column].in_(values))
-            if "resource_name" in call.variables:
-                conditions.append(stacks.EVENTS.c.resource_name == call.variables["resource_name"])
-            order = stacks.EVENTS.c.number
-            descending = call.query.get("sort_dir") == "desc"
-            statement = sa.select(stacks.EVENTS).where(*conditions)
-            held = await rows.rows(db, statement.order_by(order.desc() if descending else order))
-        marker, limit = call.query.get("marker"), call.query.get("limit")
-        if marker:
-            places = [at for at, row in enumerate(held) if row["id"] == marker]
-            held = held[places[0] + 1 :] if places else []
-        if limit and limit.isascii() and limit.isdigit():
-            held = held[: int(limit)]
-        return {"events": [view.event(call, owner, row) for row in held]}
+            root = await found(db, call)
+            tree = stacks.tree(root["id"], depth)
+            mine = held.stack_id.in_(tree)
+            if marker := call.query.get("marker"):
+                last = await rows.first(db, sa.select(*order).where(mine, held.id == marker))
+                if last is not None:
+                    place, at = sa.tuple_(*order), tuple(last.values())
+                    conditions.append(place < at if descending else place > at)
+                elif descending:  # it has been forgotten, as the oldest are
+                    return {"events": []}
+            statement = sa.select(stacks.EVENTS).where(mine, *conditions).limit(limit)
+            ordered = statement.order_by(*(one.desc() if descending else one for one in order))
+            several = await rows.rows(db, ordered)
+            names = sa.select(*stacks.TABLE.c["id", "name", "project_id"])
+            owners = await rows.rows(db, names.where(stacks.TABLE.c.id.in_(tree)))
+        by_id = {one["id"]: one for one in owners}
+        more = [{"href": view.url(call, root), "rel": "root_stack"}] if depth else []
+        return {"events": [view.event(call, by_id[row["stack_id"]], row, *more) for row in several]}
 
     async def event(self, call: Call) -> dict[str, Any]:
         """One of them."""
@@ -285,6 +291,26 @@ class Resources:
             return {}
         reason = f"Stack {action} started"
         return {"action": action, "status": stacks.IN_PROGRESS, "reason": reason}
+
+
+def _number(call: Call, name: str, usual: int, most: int) -> int:
+    """One that a list asks for. Raises Fault 400."""
+    given = call.query.get(name) or str(usual)
+    if not given.isascii() or not given.isdigit() or len(given) > 20:
+        raise bad_request(f"Only integer is allowed for {name}, not {given[:20]}.")
+    return min(int(given), most)
+
+
+def _order(call: Call, *, is_nested: bool) -> tuple[list[sa.Column[Any]], bool]:
+    """Columns that give each event its place, and whether backwards. By other keys than these Heat's client sorts itself. Raises Fault 400."""
+    direction = call.query.get("sort_dir") or "asc"
+    if direction not in {"asc", "desc"}:
+        raise bad_request(f"Unknown sort direction {direction[:20]}, must be asc or desc.")
+    in_time = ["created_us", "stack_id", "number"] if is_nested else ["number"]
+    keys = [value for name, value in call.query.fields if name == "sort_keys"]
+    first = next((key for key in keys if key in {"event_time", "resource_type"}), None)
+    names = [first, *in_time] if first == "resource_type" else in_time
+    return [stacks.EVENTS.c[name] for name in names], direction == "desc"
 
 
 def _filters(call: Call, columns: Mapping[str, str]) -> dict[str, list[str]]:

@@ -187,8 +187,8 @@ def resource(call: Call, owner: Row, row: Row, *, detail: bool = False) -> dict[
     return found
 
 
-def event(call: Call, owner: Row, row: Row) -> dict[str, Any]:
-    """Something that has happened."""
+def event(call: Call, owner: Row, row: Row, *more: dict[str, str]) -> dict[str, Any]:
+    """Something that has happened; `more` are links."""
     name = quote(row["resource_name"], safe="")
     return {
         "id": row["id"],
@@ -202,6 +202,7 @@ def event(call: Call, owner: Row, row: Row) -> dict[str, Any]:
             {"href": url(call, owner, "resources", name, "events", row["id"]), "rel": "self"},
             {"href": url(call, owner, "resources", name), "rel": "resource"},
             {"href": url(call, owner), "rel": "stack"},
+            *more,
         ],
     }
 
