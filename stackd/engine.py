@@ -476,9 +476,11 @@ class Change(Look):
         except Refused as error:
             if not isinstance(error, NeedsAdmin):  # else it is as well as it was
                 await self._settle(row, action=DELETE, status=FAILED, reason=error.message)
-            await self._conclude(FAILED, failure(DELETE, row, error.message))
+            why = await self.offload(stacks.without_hidden, self._stack, error.message)
+            await self._conclude(FAILED, failure(DELETE, row, why))
             return False
         if why and self._is_late():
+            why = await self.offload(stacks.without_hidden, self._stack, why)
             await self._conclude(FAILED, failure(DELETE, row, why))
             return False
         return True

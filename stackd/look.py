@@ -107,6 +107,10 @@ class Look:
 
     async def _settle(self, row: Row, **columns: Any) -> None:
         """What has come of something that had begun."""
+        if "reason" in columns:
+            columns["reason"] = await self.offload(
+                stacks.without_hidden, self._stack, columns["reason"]
+            )
         async with self.writing() as db:
             await self._record(db, row, **columns)
 

@@ -12,12 +12,12 @@ from core import rows
 from core.database import Connection, after_commit
 from core.jobs.queue import Job, JobQueue, Requester
 from core.rows import Row
-from stackd import room
+from stackd import masking, room
 from stackd.expressions import Expressions
 from stackd.fault import StackFault
 from stackd.service import Service
 from stackd.tables import deployment, event, resource, stack, work
-from stackd.wanted import Design, Facts, Wanted
+from stackd.wanted import Design, Facts, Wanted, hidden_in, secrets_of
 
 TABLE, RESOURCES, EVENTS = stack.stack, resource.resource, event.event
 JOBS = JobQueue(work.work)
@@ -64,12 +64,19 @@ def new_row(service: Service, name: str, project_id: str, user_id: str, **column
     }
 
 
-def brief_of(wanted: Row) -> Row:
-    """What lists tell of a stack without its templates, which may be megabytes. Pure."""
+def brief_of(wanted: Row, *, hid: bool = False) -> Row:
+    """What lists tell of a stack without its templates, which may be megabytes. What it `hid` once may still be in its resources. Pure."""
     template = wanted.get("template") or {}
     told = template.get("description") or template.get("Description") or ""
     imports = sorted(wanted.get("imports") or {})
-    return {"description": str(told), "imports": imports, "bytes": room.size_of(wanted)}
+    found = {"description": str(told), "imports": imports, "bytes": room.size_of(wanted)}
+    return {**found, "hides": hid or bool(wanted.get("secrets") or hidden_in(template))}
+
+
+def without_hidden(row: Row, reason: str) -> str:
+    """Words of a service or a guest, which all read who see the stack. Pure."""
+    secrets = secrets_of(wanted_of(row["wanted"]))
+    return str(masking.masked(reason, masking.Texts(secrets))) if secrets else reason
 
 
 async def get(db: Connection, stack_id: str) -> Row:
@@ -153,7 +160,7 @@ async def look_now(db: Connection, service: Service, root_id: str) -> None:
 async def change(db: Connection, service: Service, row: Row, **columns: Any) -> Row:
     """Change a stack; what it does and how that stands is an event."""
     if "wanted" in columns:
-        columns["brief"] = brief_of(columns["wanted"])
+        columns["brief"] = brief_of(columns["wanted"], hid=row["brief"].get("hides", True))
     await rows.update(db, TABLE, row["id"], columns)
     after = {**row, **columns}
     if {"action", "status"} & columns.keys():

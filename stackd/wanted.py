@@ -145,12 +145,13 @@ def without_secrets(reason: str, secrets: Iterable[str]) -> str:
 
 
 def hidden_in(template: Mapping[str, Any]) -> dict[str, Any]:
-    """Parameters whose values a template hides, as it declares them."""
+    """Parameters whose values a template hides, as it declares them; it may be one that nobody has checked."""
     declared = template.get("parameters") or template.get("Parameters") or {}
     return {
         name: schema
-        for name, schema in declared.items()
-        if schema.get("hidden") or str(schema.get("NoEcho")).lower() == "true"
+        for name, schema in (declared.items() if isinstance(declared, dict) else ())
+        if isinstance(schema, dict)
+        and (schema.get("hidden") or str(schema.get("NoEcho")).lower() == "true")
     }
 
 

@@ -13,6 +13,7 @@ from core.api.shape import Shape, array, plain_object, text
 from core.database import Connection
 from core.rows import Row
 from stackd import configs
+from stackd.api import hiding
 from stackd.api.finding import own
 from stackd.fault import StackFault
 from stackd.service import Service
@@ -90,7 +91,7 @@ class Configs:
         """One, with its text."""
         async with self._database.read() as db:
             row = await self._one(db, call)
-        return {"software_config": configs.shown(row)}
+        return {"software_config": hiding.config(call, configs.shown(row))}
 
     async def delete(self, call: Call) -> None:
         """Forget it."""

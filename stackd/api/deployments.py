@@ -13,6 +13,7 @@ from core.api.shape import Shape, nullable, plain_object, text
 from core.database import Connection
 from core.rows import Row
 from stackd import configs, deployments
+from stackd.api import hiding
 from stackd.api.finding import own
 from stackd.configs import time_text
 from stackd.fault import StackFault
@@ -95,14 +96,15 @@ class Deployments:
         own(call)
         async with self._database.read() as db:
             held = await self._of(db, call, call.query.get("server_id"))
-        return {"software_deployments": [_shown(row) for row in held]}
+        return {"software_deployments": [hiding.deployment(call, _shown(row)) for row in held]}
 
     async def metadata(self, call: Call) -> dict[str, Any]:
         """The configurations of a server with their values, as its agent reads them."""
         own(call)
         async with self._database.read() as db:
             held = await self._of(db, call, call.variables["server_id"])
-            return {"metadata": await deployments.told_of(db, held)}
+            told = await deployments.told_of(db, held)
+        return {"metadata": [hiding.config(call, one) for one in told]}
 
     async def create(self, call: Call) -> dict[str, Any]:
         """Give a server a configuration."""
@@ -124,7 +126,8 @@ class Deployments:
     async def show(self, call: Call) -> dict[str, Any]:
         """One."""
         async with self._database.read() as db:
-            return {"software_deployment": _shown(await self._one(db, call))}
+            row = await self._one(db, call)
+        return {"software_deployment": hiding.deployment(call, _shown(row))}
 
     async def update(self, call: Call) -> dict[str, Any]:
         """Another configuration, or what came of this one."""

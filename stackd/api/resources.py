@@ -18,7 +18,7 @@ from core.database import Connection
 from core.fair_lock import ASKER
 from core.rows import Row
 from stackd import stacks
-from stackd.api import view
+from stackd.api import hiding, view
 from stackd.api.finding import found
 from stackd.api.stacks import ONE, check_rest, plainly
 from stackd.fault import StackFault
@@ -75,6 +75,8 @@ class Resources:
         async with self._database.read() as db:
             row = await found(db, call)
             held = await self._within(db, row, depth)
+            if call.query.flag("with_detail") and await hiding.withholds(db, call, row):
+                held = [(owner, _without_values(one)) for owner, one in held]
         known = {*OF_RESOURCES, "nested_depth", "with_detail"}
         if others := sorted({name for name, _ in call.query.fields} - known):
             raise bad_request(f"Invalid filter parameters {others!r:.200}")
@@ -117,6 +119,8 @@ class Resources:
         async with self._database.read() as db:
             owner, row = await self._one(db, call)
             held = await stacks.resources_of(db, owner["id"])
+            if await hiding.withholds(db, call, owner):
+                row = _without_values(row)
         shown = view.resource(call, owner, row, detail=True)
         shown["required_by"] = sorted(one["name"] for one in held if row["name"] in one["needs"])
         return {"resource": shown}
@@ -125,10 +129,13 @@ class Resources:
         """What its template says of it; of a server with Heat's agents what they are told, too."""
         async with self._database.read() as db:
             owner, row = await self._one(db, call)
-            if row["properties"].get("user_data_format") != AGENT:
-                return {"metadata": row["metadata"]}
-            task = Task(self._service, owner, row, row["properties"])
-            return {"metadata": await kind_of(row["kind"], row["name"]).read(db, task)}
+            told = row["metadata"]
+            if row["properties"].get("user_data_format") == AGENT:
+                task = Task(self._service, owner, row, row["properties"])
+                told = await kind_of(row["kind"], row["name"]).read(db, task)
+                told["deployments"] = [hiding.config(call, one) for one in told["deployments"]]
+            is_withheld = await hiding.withholds(db, call, owner)
+        return {"metadata": hiding.withheld(told) if is_withheld else told}
 
     async def mark(self, call: Call) -> None:
         """It is not well: the next update makes another in its place."""
@@ -214,6 +221,7 @@ class Resources:
         data, reason = kind.heard(row["data"], payload)
         await rows.update(db, stacks.RESOURCES, row["id"], {"data": data})
         await kind.follow(db, Task(self._service, owner, {**row, "data": data}, row["properties"]))
+        reason = stacks.without_hidden(owner, reason)
         told = {**row, "action": "SIGNAL", "status": stacks.COMPLETE, "reason": reason}
         await stacks.note(db, self._service, owner, told)
         await stacks.look_now(db, self._service, owner["root_id"])
@@ -291,6 +299,10 @@ class Resources:
             return {}
         reason = f"Stack {action} started"
         return {"action": action, "status": stacks.IN_PROGRESS, "reason": reason}
+
+
+def _without_values(row: Row) -> Row:
+    return {**row, "attributes": hiding.withheld(row["attributes"])}
 
 
 def _number(call: Call, name: str, usual: int, most: int) -> int:

@@ -12,6 +12,7 @@ from core.api.shape import Shape, nullable, text
 from core.database import Connection
 from core.rows import Row
 from stackd import snapshots, stacks
+from stackd.api import hiding
 from stackd.api.finding import found
 from stackd.api.stacks import ONE, check_rest, check_rights, plainly, take_over
 from stackd.api.view import masked
@@ -22,7 +23,6 @@ from stackd.kinds.nested import Nested
 from stackd.kinds.table import check, kind_of
 from stackd.rights import givers, is_closed
 from stackd.service import Service
-from stackd.wanted import without_hidden
 
 GIVEN = Shape({"name": nullable(text(0, 255))})
 
@@ -65,7 +65,7 @@ class Snapshots:
         async with self._database.read() as db:
             stack, row = await self._one(db, call)
         if row["data"] and is_closed(row["data"], call.identity, stack["project_id"]):
-            told = without_hidden(row["data"])
+            told = await self._service.offload(hiding.handed_over, row["data"])
             row["data"] = await self._service.offload(masked, {"wanted": row["data"]}, told)
         return {"snapshot": shown(row)}
 

@@ -22,7 +22,7 @@ from core.database import Connection
 from core.errors import Refused
 from core.rows import Row
 from stackd import constraints, exports, handover, preview, room, snapshots, sources, stacks
-from stackd.api import view
+from stackd.api import hiding, view
 from stackd.api.consoles import with_consoles
 from stackd.api.finding import found, own, whose
 from stackd.fault import ODD, StackFault, TemplateFault, invalid
@@ -267,12 +267,15 @@ class Stacks:
 
     async def show(self, call: Call) -> dict[str, Any]:
         """A stack with what it tells."""
-        row = await self._row(call)
+        row, is_withheld = await self._given(call)
         design = await self._offload(view.designed, row)
         told = NOTHING
         if design is not None and not row["deleted_us"]:
             told = await self._outputs(call, row, design)
-        return {"stack": await self._offload(view.full, call, row, design, told)}
+        shown = await self._offload(view.full, call, row, design, told)
+        if is_withheld and design is not None:
+            shown["parameters"] |= hiding.withheld(design.parameters)
+        return {"stack": shown}
 
     async def _changed(self, call: Call, row: Row, held: list[Row]) -> _Change:
         """What a request makes of a stack. Raises Fault 400."""
@@ -399,7 +402,10 @@ class Stacks:
         async with self._database.read() as db:
             row = await found(db, call)
             told = await handover.told(db, row)
-        return await self._offload(_open, call, row, told)
+            is_withheld = await hiding.is_made_of_hidden(db, call, row)
+        told = await self._offload(_open, call, row, told)
+        parts = ("template", "environment") if is_withheld else ()
+        return told | {part: hiding.withheld(told[part]) for part in parts}
 
     async def abandon(self, call: Call) -> Row:
         """The same, and the stack is no more; what it stood for stays."""
@@ -417,15 +423,20 @@ class Stacks:
 
     async def template(self, call: Call) -> Any:
         """Its template."""
-        row = await self._row(call)
-        return await self._offload(view.masked, row, row["wanted"]["template"])
+        async with self._database.read() as db:
+            row = await found(db, call)
+            told = await hiding.template(db, call, row)
+        return await self._offload(view.masked, row, told)
 
     async def environment(self, call: Call) -> dict[str, Any]:
-        """Its environment."""
-        row = await self._row(call)
+        """Its environment. Who only reads gets no default for stacks within, which may hide it."""
+        row, is_withheld = await self._given(call)
         told = dict(row["wanted"]["environment"])
         design = await self._offload(view.designed, row)
-        hidden = view.hidden_in(design) if design is not None else told["parameters"].keys()
+        hidden = {*told["parameters"], *told["parameter_defaults"]}
+        if design is not None and not is_withheld:
+            others = hidden - design.parameters.keys() if hiding.only_reads(call) else ()
+            hidden = view.hidden_in(design).union(others)
         for part in ("parameters", "parameter_defaults"):
             told[part] = {
                 name: HIDDEN if name in hidden else one for name, one in told[part].items()
@@ -434,7 +445,16 @@ class Stacks:
 
     async def files(self, call: Call) -> dict[str, str]:
         """Its files."""
-        return dict((await self._row(call))["wanted"]["files"])
+        files = dict((await self._row(call))["wanted"]["files"])
+        if hiding.only_reads(call):
+            return await self._offload(hiding.files_without_defaults, files)
+        return files
+
+    async def _given(self, call: Call) -> tuple[Row, bool]:
+        """A stack, and whether what it was given is withheld."""
+        async with self._database.read() as db:
+            row = await found(db, call)
+            return row, await hiding.is_made_of_hidden(db, call, row)
 
     async def _row(self, call: Call) -> Row:
         async with self._database.read() as db:
@@ -451,7 +471,12 @@ class Stacks:
         async with self._database.read() as db:
             held = await stacks.resources_of(db, row["id"])
         held = await with_consoles(self._service, call, design, held)
-        return await self._offload(stacks.outputs_of, design, held)
+        told = await self._offload(stacks.outputs_of, design, held)
+        if hiding.only_reads(call) or is_closed(row["wanted"], call.identity, row["project_id"]):
+            # the author of a template within does not know what is hidden around it
+            values = await self._offload(view.masked, row, list(told.values.values()))
+            return told._replace(values=dict(zip(told.values, values, strict=True)))
+        return told
 
     async def outputs(self, call: Call) -> dict[str, Any]:
         """Names of what it tells."""
@@ -482,7 +507,7 @@ def noted(wanted: Wanted, design: Design) -> Row:
 def _open(call: Call, row: Row, told: Row) -> Row:
     """What a stack's whole tells to who asks."""
     is_whole = not is_closed(row["wanted"], call.identity, row["project_id"])
-    return told if is_whole else view.masked(row, without_hidden(told))
+    return told if is_whole else view.masked(row, hiding.handed_over(told))
 
 
 def _checked(row: Row) -> Design:

@@ -21,6 +21,7 @@ from core.database import Connection
 from core.errors import Refused
 from core.rows import Row
 from stackd import exports, preview, stacks
+from stackd.api import hiding
 from stackd.api.view import designed, masked, text_of, told
 from stackd.cloudformation import change_sets, view
 from stackd.cloudformation.names import change_set_arn, id_in
@@ -287,14 +288,23 @@ class CloudFormation:
                 own = sa.select(table.c.id).where(*mine, table.c.owner_id.is_(None))
                 own = own.order_by(table.c.created_us.desc(), table.c.id)
                 names = [row["id"] for row in await rows.rows(db, own)]
-        several = [await self._described(name) for name in names]  # one at a time: they may be long
+        several = [await self._described(call, one) for one in names]  # in turn: they may be long
         return {"Stacks": [one for one in several if one is not None]}
 
-    async def _described(self, stack_id: str) -> Given | None:
+    async def _described(self, call: Call, stack_id: str) -> Given | None:
         async with self._database.read() as db:
             row = await rows.by_id(db, stacks.TABLE, stack_id)
+            if row is None:
+                return None
             held = await stacks.resources_of(db, stack_id)
-        return None if row is None else await self._offload(_shown, row, held, self._region)
+            is_withheld = await hiding.is_made_of_hidden(db, call, row)
+        shown = await self._offload(_shown, row, held, self._region)
+        if is_withheld and "Parameters" in shown:
+            for one in shown["Parameters"]:
+                one["ParameterValue"] = view.HIDDEN
+            for one in shown["Outputs"]:
+                one["OutputValue"] = await self._offload(masked, row, one["OutputValue"])
+        return shown
 
     async def list_stacks(self, call: Call, given: Given) -> Given:
         """ListStacks: also those that have gone."""
@@ -323,6 +333,8 @@ class CloudFormation:
         async with self._database.read() as db:
             owner = await self._stack(db, call, name)
             held = await stacks.resources_of(db, owner["id"])
+            if await hiding.withholds(db, call, owner):
+                held = [{**row, "metadata": hiding.withheld(row["metadata"])} for row in held]
         return owner, [row for row in held if not row["replaced"]]
 
     async def resources(self, call: Call, given: Given) -> Given:
@@ -374,7 +386,8 @@ class CloudFormation:
             stack_id = None
             if given.get("StackName"):
                 row = await self._stack(db, call, given["StackName"])
-                found, stack_id = row["wanted"]["template"], row["id"]
+                found: Any = await hiding.template(db, call, row)
+                stack_id = row["id"]
             if given.get("ChangeSetName"):
                 one = await change_sets.get(db, given["ChangeSetName"], stack_id)
                 await self._stack(db, call, one["stack_id"])
@@ -383,6 +396,9 @@ class CloudFormation:
                 raise invalid("StackName is missing")
         if not given.get("ChangeSetName"):
             found = await self._offload(masked, row, found)
+        elif hiding.only_reads(call):
+            raw = await self._offload(loaded, found) if isinstance(found, str) else found
+            found = found if (shown := hiding.without_defaults(raw)) == raw else shown
         text = found if isinstance(found, str) else msgspec.json.encode(found).decode()
         return {"TemplateBody": text, "StagesAvailable": ["Original", "Processed"]}
 

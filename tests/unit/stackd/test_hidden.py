@@ -73,3 +73,128 @@ def test_a_stack_that_has_gone_has_no_preview(site: StackSite) -> None:
     make(site, for_test())
     site.delete()
     assert site.stack("PATCH", f"{site.path()}/preview", {}).status == 404
+
+
+def all_that_is_read(site: StackSite, who: str, *, configs: bool = True) -> dict[str, str]:
+    """Every answer about the project's stacks, by its question."""
+    paths, found = ["/stacks?show_nested=1"], {}
+    for stack in site.stack("GET", paths[0]).body["stacks"]:
+        top, named = f"/stacks/{stack['stack_name']}/{stack['id']}", {"StackName": stack["id"]}
+        parts = "template", "environment", "files", "export", "events?nested_depth=5"
+        paths += [top, f"{top}/resources?with_detail=1&nested_depth=5"]
+        paths += [f"{top}/{part}" for part in parts]
+        snapshots = site.stack("GET", f"{top}/snapshots").body["snapshots"]
+        paths += [f"{top}/snapshots/{one['id']}" for one in snapshots]
+        paths += [f"{top}/outputs/{one['output_key']}" for one in seen(site, top, "outputs")]
+        for action in ("DescribeStacks", "GetTemplate", "DescribeStackEvents"):
+            found[f"{action} {top}"] = str(site.aws(action, who, **named))
+        for name in (one["resource_name"] for one in seen(site, top, "resources")):
+            paths += [f"{top}/resources/{name}", f"{top}/resources/{name}/metadata"]
+            told = site.aws("DescribeStackResource", who, LogicalResourceId=name, **named)
+            found[f"DescribeStackResource {name}"] = str(told)
+    for part in ("software_configs", "software_deployments") if configs else ():
+        paths += [f"/{part}", *(f"/{part}/{one['id']}" for one in seen(site, "", part))]
+        paths.append("/software_deployments/metadata/a-server")
+    for path in paths:
+        reply = site.stack("GET", path, who=who)
+        assert reply.status in {200, 403}, reply
+        found[path] = reply.raw.decode()
+    return found
+
+
+def seen(site: StackSite, top: str, part: str) -> list[Any]:
+    return list(site.stack("GET", f"{top}/{part}").body[part])
+
+
+def leaks(site: StackSite, who: str, *words: str, configs: bool = True) -> list[str]:
+    told = all_that_is_read(site, who, configs=configs)
+    return [asked for asked, text in told.items() if any(one in text for one in words)]
+
+
+def made_of(value: Any) -> dict[str, Any]:
+    """Resources of all kinds that tell what they are given."""
+    deployment = {"server": "a-server", "signal_transport": "NO_SIGNAL"}
+    deployment |= {"config": {"get_resource": "config"}, "input_values": {"word": value}}
+    inputs = [{"name": "other", "default": value}]
+    return {
+        "value": resource("OS::Heat::Value", value=value) | {"metadata": {"word": value}},
+        "config": resource(
+            "OS::Heat::SoftwareConfig", config=value, inputs=inputs, options={"a": value}
+        ),
+        "mime": resource("OS::Heat::MultipartMime", parts=[{"config": {"get_resource": "config"}}]),
+        "deployed": resource("OS::Heat::SoftwareDeployment", **deployment),
+        "file": resource("in.yaml", url=value),
+        "group": resource("OS::Heat::ResourceGroup", resource_def=for_test(value=value)),
+    }
+
+
+@pytest.mark.parametrize(
+    ("kind", "given", "value", "word"),
+    [
+        ("string", SECRET, {"get_param": "secret"}, SECRET),
+        ("string", "me:s3same", {"str_split": [":", {"get_param": "secret"}, 1]}, "s3same"),
+        ("number", 7391828465, {"get_param": "secret"}, "7391828465"),
+        ("string", "q!z", {"get_param": "secret"}, "q!z"),
+    ],
+)
+@pytest.mark.parametrize("maker", ["demo", "demo:admin"])
+def test_nothing_that_is_made_of_it_is_read(
+    site: StackSite, maker: str, kind: str, given: Any, value: Any, word: str
+) -> None:
+    """By a reader; nor by a member in an administrator's stack."""
+    template = template_of(**made_of(value)) | {"parameters": {"secret": HIDDEN | {"type": kind}}}
+    more = {"files": {"in.yaml": json.dumps(INNER)}, "parameters": {"secret": given}}
+    assert site.make(template, "one", maker, **more)["stack_status"] == "CREATE_COMPLETE"
+    assert leaks(site, "demo:reader", word) == []
+    if maker != "demo":
+        assert leaks(site, "demo", word, configs=False) == []
+    assert word in str(site.stack("GET", f"{site.path()}/resources/value", who=maker).body)
+
+
+def test_defaults_and_what_only_a_stack_within_hides_are_not_read(site: StackSite) -> None:
+    declared = {"own": HIDDEN | {"default": "in-the-file"}, "lent": HIDDEN}
+    both = {"list_join": ["", [{"get_param": "own"}, {"get_param": "lent"}]]}
+    inner = template_of(it=for_test(value=both)) | {"parameters": declared}
+    told = resource("OS::Heat::Value", value={"get_attr": ["it", "resource.it.output"]})
+    more = {"environment": {"parameter_defaults": {"lent": SECRET}}}
+    files = {"in.yaml": json.dumps(inner)}
+    site.make(template_of(it=resource("in.yaml"), told=told), files=files, **more)
+    site.make(template_of() | {"parameters": {"own": declared["own"]}}, "two")
+    assert SECRET in site.resources()["told"]["attributes"]["value"]
+    assert leaks(site, "demo:reader", SECRET, "in-the-file") == []
+
+
+def test_what_was_hidden_is_not_read_when_an_update_has_left_it(site: StackSite) -> None:
+    make(site, for_test(value={"get_param": "secret"}))
+    for _ in range(2):
+        failed = site.change(template_of(bad=for_test(fail=True), it=for_test("bad")))
+        assert failed["stack_status"] == "UPDATE_FAILED"
+    assert leaks(site, "demo:reader", SECRET) == []
+
+
+def test_what_a_guest_says_of_it_is_not_read(site: StackSite) -> None:
+    handle = resource("OS::Heat::WaitConditionHandle")
+    wait = resource("OS::Heat::WaitCondition", handle={"get_resource": "handle"}, timeout=600)
+    template = template_of(handle=handle, wait=wait) | {"parameters": {"secret": HIDDEN}}
+    body = {"stack_name": "one", "template": template, "parameters": {"secret": SECRET}}
+    site.stack("POST", "/stacks", body)
+    site.look()
+    said = {"status": "FAILURE", "reason": f"no log-in with {SECRET}"}
+    assert site.stack("POST", f"{site.path()}/resources/handle/signal", said).status == 200
+    assert "no log-in with ******" in site.made()["stack_status_reason"]
+    assert leaks(site, "demo:reader", SECRET) == []
+
+
+def test_a_reader_has_outputs_and_all_of_a_stack_that_hides_nothing(site: StackSite) -> None:
+    """What a template within tells is for the one around it."""
+    inner = json.dumps(INNER | {"outputs": {"url": {"value": {"get_param": "url"}}}})
+    it = resource("in.yaml", url={"get_param": "secret"})
+    template = template_of({"asked": {"get_attr": ["it", "url"]}}, it=it)
+    more = {"parameters": {"secret": SECRET}, "files": {"in.yaml": inner}}
+    site.make(template | {"parameters": {"secret": HIDDEN}}, **more)
+    top = site.path()
+    expected = {top, f"{top}/outputs/asked", f"DescribeStacks {top}"}
+    assert set(leaks(site, "demo:reader", SECRET)) == expected
+    site.make(template_of(it=for_test(value="open")), "two")
+    told = site.stack("GET", f"{site.path('two')}/resources/it", who="demo:reader").body
+    assert told["resource"]["attributes"] == {"output": "open"}
