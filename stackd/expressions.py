@@ -72,6 +72,11 @@ class Expressions:
         self._left_s = left_s
         self._answers: dict[str, bytes] = {}
 
+    @property
+    def is_spent(self) -> bool:
+        """Whether their time is over."""
+        return self._left_s <= 0
+
     def __call__(self, expression: str, data: Any, place: str) -> Any:
         """The value of one; of UNKNOWN data it is only read. Raises TemplateFault, Unavailable."""
         asked = {"expression": expression} | ({} if data is UNKNOWN else {"data": data})

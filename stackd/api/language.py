@@ -16,6 +16,7 @@ from core.rows import Row
 from stackd import constraints, sources, stacks
 from stackd.api.finding import own, whose
 from stackd.api.stacks import BODY_BYTES_MAX, plainly
+from stackd.check_within import check_all
 from stackd.cloudformation.template import VERSIONS as AMAZON_VERSIONS
 from stackd.configs import time_text
 from stackd.expressions import Expressions
@@ -23,7 +24,7 @@ from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.functions import Function
 from stackd.kinds import absent
 from stackd.kinds.kind import IN_PLACE, NOT_BUILT, Kind, Property, Task
-from stackd.kinds.table import KINDS, check
+from stackd.kinds.table import KINDS
 from stackd.languages import dialect_of, parsed
 from stackd.outline import NOBODY, Room, within
 from stackd.pattern import fits
@@ -123,7 +124,8 @@ class Language:
             }
             facts = stacks.facts_of(facts_row)
             design = Design(wanted, facts, evaluate=Expressions(), unknown=unknown)
-            warnings = check(design, borne)
+            stack = {**facts_row, "wanted": msgspec.to_builtins(wanted)}
+            warnings = check_all(self._service, stack, design, borne)
         except TemplateFault as error:
             raise invalid(error) from None
         asked = wanted.environment
@@ -138,7 +140,6 @@ class Language:
         if warnings:
             found["Warnings"] = list(warnings.values())
         if call.query.flag("show_nested"):
-            stack = {**facts_row, "wanted": msgspec.to_builtins(wanted)}
             try:
                 nested = self._nested(stack, design, Room(), stacks.DEPTH_MAX, borne)
             except TemplateFault as error:

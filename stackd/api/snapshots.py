@@ -14,13 +14,13 @@ from core.rows import Row
 from stackd import snapshots, stacks
 from stackd.api import hiding
 from stackd.api.finding import found
-from stackd.api.stacks import ONE, check_rest, check_rights, plainly, take_over
+from stackd.api.stacks import ONE, check_rest, check_rights, checked, plainly, take_over
 from stackd.api.view import masked
 from stackd.cloudformation.template import is_amazon
 from stackd.configs import time_text
 from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.kinds.nested import Nested
-from stackd.kinds.table import check, kind_of
+from stackd.kinds.table import kind_of
 from stackd.rights import givers, is_closed
 from stackd.service import Service
 
@@ -107,8 +107,7 @@ class Snapshots:
         wanted = {**snapshots.wanted(row), "admins": admins}
         wanted |= {name: row["data"].get(name, ()) for name in ("hiders", "secrets")}
         try:
-            asked = {**stack, "wanted": wanted}
-            await self._service.offload(lambda: check(stacks.design_of(asked)))
+            await self._service.offload(checked, self._service, {**stack, "wanted": wanted})
         except TemplateFault as error:
             raise invalid(error) from None
         async with self._database.write() as db:

@@ -25,9 +25,9 @@ from stackd import constraints, exports, handover, preview, room, snapshots, sou
 from stackd.api import hiding, view
 from stackd.api.consoles import with_consoles
 from stackd.api.finding import found, own, whose
+from stackd.check_within import check_all
 from stackd.fault import ODD, StackFault, TemplateFault, invalid
 from stackd.kinds.kind import Task
-from stackd.kinds.table import check
 from stackd.masking import HIDDEN
 from stackd.outline import NOBODY, Room, outline
 from stackd.parameters import check_immutable
@@ -246,7 +246,7 @@ class Stacks:
         try:
             wanted = await self._wanted(call, body)
             row["wanted"] = msgspec.to_builtins(wanted)
-            design = await self._offload(_checked, row)
+            design = await self._offload(checked, self._service, row)
             await constraints.check(Task(self._service, row, {"data": {}}, {}), design)
             row["wanted"] = await self._noted(call, wanted, design)
         except TemplateFault as error:
@@ -291,7 +291,7 @@ class Stacks:
         try:
             asked = await self._wanted(call, body, former if patch else None)
             wanted = {**row, "wanted": msgspec.to_builtins(asked)}
-            design = await self._offload(_checked, wanted)
+            design = await self._offload(checked, self._service, wanted)
             if (before := await self._offload(view.designed, row)) is not None:
                 check_immutable(design.template, before.parameters, design.parameters)
             task = Task(
@@ -510,10 +510,10 @@ def _open(call: Call, row: Row, told: Row) -> Row:
     return told if is_whole else view.masked(row, hiding.handed_over(told))
 
 
-def _checked(row: Row) -> Design:
+def checked(service: Service, row: Row) -> Design:
     """What a stack is to be, if all of its resources can be. Raises TemplateFault."""
     design = stacks.design_of(row)
-    check(design)
+    check_all(service, row, design)
     return design
 
 

@@ -249,6 +249,11 @@ class DeploymentGroup(ResourceGroup):
             for name, server in task.properties["servers"].items()
         }
 
+    def examples(self, task: Task) -> dict[str, Any]:
+        """None: its own properties are theirs."""
+        del task
+        return {}
+
     async def tell(self, task: Task) -> dict[str, Any]:
         """Of each output the values of all, by name."""
         held = await self.held(task)

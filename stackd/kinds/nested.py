@@ -19,7 +19,7 @@ from stackd import constraints, handover, rights, stacks
 from stackd.environment import Environment
 from stackd.expressions import Expressions
 from stackd.fault import TemplateFault
-from stackd.functions import RESULT_CHARS_MAX, UNKNOWN, attributes_in, weight
+from stackd.functions import RESULT_CHARS_MAX, UNKNOWN, attributes_in, has_unknown, weight
 from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Kind, Property, Task, fitted
 from stackd.languages import parsed
 from stackd.template import GUESS, VERSION, VERSIONS, loaded, section
@@ -31,6 +31,7 @@ FACADE = "OS::facade"  # another: what the stack within may ask of the resource 
 ASKED = "OS::asked"  # another: resources within of which those around it need to be told
 POLICY = "OS::update_policy"  # another: how many members of a group are made or changed at a time
 MEMBER = {"type": NEEDED_TEXT, "properties": Property("map"), "metadata": Property("map")}
+SIZES = ("count", "index_var", "min_size", "max_size", "desired_capacity")  # what `members` asks
 ROLLING, BATCH = "rolling_update", "batch_create"
 BATCHES = Property(
     "map",
@@ -57,6 +58,11 @@ class Nested(Kind):
     def wanted(self, task: Task) -> Wanted:
         """What the inner stack is to be. Raises TemplateFault."""
         raise NotImplementedError
+
+    def sample(self, task: Task) -> Wanted | None:
+        """So much of that as is judged beforehand, of properties that may be UNKNOWN; None for nothing. Raises Refused."""
+        del task
+        return None
 
     async def prepare(self, task: Task) -> None:
         """Raise TemplateFault for what cannot be a stack."""
@@ -272,6 +278,11 @@ class Stack(Nested):
         given = task.properties
         return self._inside(task, loaded(given["template"]), given["parameters"])
 
+    def sample(self, task: Task) -> Wanted | None:
+        """All, once the names of its parameters are known."""
+        given = task.properties
+        return None if UNKNOWN in (given["template"], given["parameters"]) else self.wanted(task)
+
 
 class File(Nested):
     """A template by the name of its file: its parameters are the properties."""
@@ -279,18 +290,25 @@ class File(Nested):
     any_property = True
     attributes: ClassVar = {"outputs": "all of them", "OS::stack_id": "the stack's own id"}
 
-    def wanted(self, task: Task) -> Wanted:
-        """The file's template."""
-        files = stacks.wanted_of(task.stack["wanted"]).files
-        name = task.row["kind"]
+    def text(self, task: Task) -> str:
+        """The file's. Raises TemplateFault."""
+        files, name = task.stack["wanted"]["files"], task.row["kind"]
         if name not in files:
             raise TemplateFault(f'the template "{name}" is not among the files')
+        return str(files[name])
+
+    def sample(self, task: Task) -> Wanted | None:
+        """All, once the names of its properties are known: without them it has none at all."""
+        return self.wanted(task) if task.properties else None
+
+    def wanted(self, task: Task) -> Wanted:
+        """The file's template."""
         given = {
             key: one
             for key, one in task.properties.items()
             if one is not None and key not in {SOURCES, FACADE, ASKED}
         }
-        return self._inside(task, loaded(files[name]), given)
+        return self._inside(task, loaded(self.text(task)), given)
 
     def reference(self, row: Row) -> Any:
         """What its output OS::stack_id says, or the stack's own id."""
@@ -346,11 +364,30 @@ class ResourceGroup(Nested):
             names, size = list(resources), batch_size(policy, len(resources))
             for before, name in zip(names, names[size:], strict=False):
                 resources[name] = {**resources[name], "depends_on": before}
-        above = stacks.wanted_of(task.stack["wanted"]).template
-        version = above.get(VERSION, VERSIONS[-1])
-        template = {"heat_template_version": version, "resources": resources}
         pause_s = (policy or {}).get("pause_time") or 0
-        return msgspec.structs.replace(self._inside(task, template, {}), pause_s=pause_s)
+        return msgspec.structs.replace(self._of(task, resources), pause_s=pause_s)
+
+    def _of(self, task: Task, resources: dict[str, Any]) -> Wanted:
+        version = task.stack["wanted"]["template"].get(VERSION, VERSIONS[-1])
+        return self._inside(task, {"heat_template_version": version, "resources": resources}, {})
+
+    def examples(self, task: Task) -> dict[str, Any]:
+        """Members that stand for all: the first, if there is sure to be one. Raises Refused."""
+        given = task.properties
+        if any(given.get(name) is UNKNOWN for name in SIZES):
+            return {}
+        count, definition, mark, _ = self.members(task)
+        return {"0": _numbered(definition, mark, "0")} if count else {}
+
+    def sample(self, task: Task) -> Wanted | None:
+        """Its examples, as far as their types are known."""
+        known = {
+            name: one
+            for name, one in self.examples(task).items()
+            if one is not UNKNOWN
+            and not has_unknown([one[part] for part in one.keys() - {"properties", "metadata"}])
+        }
+        return self._of(task, known) if known else None
 
     async def plan(self, task: Task) -> None:
         """Those that are to go for good are told by their names, or by what stands for them."""
@@ -430,6 +467,18 @@ class ResourceChain(ResourceGroup):
             if number and not given["concurrent"]:
                 found[str(number)]["depends_on"] = str(number - 1)
         return found
+
+    def examples(self, task: Task) -> dict[str, Any]:
+        """Each type once."""
+        given = task.properties
+        several = () if given["resources"] is UNKNOWN else given["resources"]
+        first = {str(kind): (number, kind) for number, kind in reversed(list(enumerate(several)))}
+        if len(first) * weight(given["resource_properties"]) > RESULT_CHARS_MAX:
+            return {}
+        return {
+            str(number): {"type": kind, "properties": given["resource_properties"]}
+            for number, kind in sorted(first.values())
+        }
 
 
 def checked_policy(given: Any, place: str) -> dict[str, Any]:

@@ -31,6 +31,12 @@ def test_a_stack_within_does_not_quote_it_when_it_refuses(site: StackSite) -> No
     refused = site.stack("PATCH", f"{site.path()}/preview", asked)
     assert (refused.status, SECRET.encode() in refused.raw) == (400, False)
     assert b"pattern" in site.stack("PATCH", f"{site.path()}/preview", asked, "demo:admin").raw
+    refused = site.stack("PATCH", site.path(), asked)
+    assert (refused.status, SECRET.encode() in refused.raw) == (400, False)
+    later = resource("in.yaml", url={"get_attr": ["url", "value"]})
+    template = template_of(url=resource("OS::Heat::Value", value=url), it=later)
+    declared = {"parameters": {"user": OPEN, "secret": HIDDEN}}
+    site.change(template | declared, who="demo:admin", existing=True)
     assert site.stack("PATCH", site.path(), asked).status == 202
     assert site.made()["stack_status"] == "UPDATE_FAILED"
     assert SECRET not in str([site.seen_stack(), site.resources()["it"]["resource_status_reason"]])

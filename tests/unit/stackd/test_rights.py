@@ -205,8 +205,12 @@ def test_stacks_within_hide_what_those_around_them_do(site: StackSite) -> None:
         group=resource("OS::Heat::ResourceGroup", resource_def=group),
         text=resource("OS::Heat::Stack", template=json.dumps(inner), parameters={"given": word}),
         bad=resource(
-            "OS::Heat::ResourceGroup", resource_def=resource("OS::Nova::Flavor", ram=word)
+            "OS::Heat::ResourceGroup",
+            resource_def=resource(
+                "OS::Nova::Flavor", vcpus=1, ram={"get_attr": ["later", "value"]}
+            ),
         ),
+        later=resource("OS::Heat::Value", value=word),
     )
     template["parameters"] = {"word": {"type": "string", "hidden": True}}
     files = {"inner.yaml": json.dumps(inner)}

@@ -1,0 +1,128 @@
+"""What is wrong in groups and in templates within is refused before anything is made; what may yet be right is not."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from stackd import check_within
+from tests.stack_site import StackSite, for_test, resource, template_of
+
+LATER = {"get_attr": ["first", "output"]}
+TYPO, NO_TYPE = for_test(valeu="a"), resource("OS::Heat::TestResorce")
+NUMBER = {"n": {"type": "number", "constraints": [{"range": {"min": 0}}]}}
+LENGTH = resource("OS::Heat::RandomString", length={"get_param": "n"})
+LESS = {"yaql": {"expression": "$.data - 1", "data": {"get_param": "n"}}}
+MORE = {"not": {"equals": [{"get_param": "n"}, 0]}}
+TEMPLATES = {
+    "typo.yaml": template_of(it=TYPO),
+    "n.yaml": template_of(it=LENGTH) | {"parameters": NUMBER},
+    "self.yaml": template_of(again=resource("self.yaml")),
+    "down.yaml": template_of(again=resource("down.yaml", n=LESS) | {"condition": MORE})
+    | {"parameters": NUMBER},
+}
+FILES = {name: json.dumps(one) for name, one in TEMPLATES.items()}
+IN_GROUP = "resources.it<nested_stack>.resources.0"
+
+
+def group(member: Any, count: Any = 2) -> dict[str, Any]:
+    return resource("OS::Heat::ResourceGroup", count=count, resource_def=member)
+
+
+def scaling(member: Any, least: Any = 1) -> dict[str, Any]:
+    return resource("OS::Heat::AutoScalingGroup", min_size=least, max_size=3, resource=member)
+
+
+def chain(kinds: Any, properties: Any) -> dict[str, Any]:
+    return resource("OS::Heat::ResourceChain", resources=kinds, resource_properties=properties)
+
+
+def body(it: Any) -> dict[str, Any]:
+    first = for_test(value="1", attributes={"map": {"value": "a"}})
+    template = template_of(first=first, net=resource("OS::Neutron::Net"), it=it)
+    return {"template": template, "files": FILES}
+
+
+@pytest.mark.parametrize(
+    ("it", "words"),
+    [
+        (group(TYPO), f"{IN_GROUP}.properties: Unknown Property valeu (did you mean value?)"),
+        (group(NO_TYPE), f"{IN_GROUP}: The Resource Type (OS::Heat::TestResorce) could not"),
+        (group(for_test(value=LATER, fial=True)), f"{IN_GROUP}.properties: Unknown Property fial"),
+        (scaling(TYPO), f"{IN_GROUP}.properties: Unknown Property valeu"),
+        (scaling({"typ": "a"}), f"{IN_GROUP}: it has no type"),
+        (chain([LATER, "OS::Heat::None", NO_TYPE["type"]], {}), "<nested_stack>.resources.2: The"),
+        (chain([TYPO["type"]], {"valeu": 1}), f"{IN_GROUP}.properties: Unknown Property valeu"),
+        (chain([NO_TYPE["type"]], LATER), f"{IN_GROUP}: The Resource Type"),
+        (resource("no.yaml"), 'resources.it<no.yaml>: the template "no.yaml" is not among the'),
+        (group(resource("no.yaml")), f"{IN_GROUP}<no.yaml>: the template"),
+        (group(resource("n.yaml", m=1)), f"{IN_GROUP}<n.yaml>: The Parameter (m) was not defined"),
+        (group(resource("typo.yaml")), f"{IN_GROUP}<typo.yaml>.resources.it.properties: Unknown"),
+        (resource("OS::Heat::Stack", template=FILES["typo.yaml"]), "Unknown Property valeu"),
+        (resource("self.yaml"), "Recursion depth exceeds 5"),
+        (resource("down.yaml", n=5), "Recursion depth exceeds 5"),
+    ],
+)
+def test_it_is_refused_with_its_place(site: StackSite, it: Any, words: str) -> None:
+    site.make(template_of())
+    asked = [("POST", path) for path in ("/validate", "/stacks/preview", "/stacks")]
+    for method, path in (*asked, ("PUT", site.path()), ("PUT", f"{site.path()}/preview")):
+        reply = site.stack(method, path, {"stack_name": "two", **body(it)})
+        assert reply.status == 400, (path, reply)
+        assert words in reply.body["explanation"]
+
+
+@pytest.mark.parametrize(
+    "it",
+    [
+        group(NO_TYPE, 0),
+        scaling(resource("no.yaml"), 0),
+        group(for_test(), LATER),
+        scaling(for_test(), LATER),
+        group(for_test(wait_secs=LATER)),
+        group(for_test(wait_secs="%index%")),
+        group(resource("OS::Neutron::Port", network={"get_resource": "net"}), 1),
+        chain([TYPO["type"]], {"get_attr": ["first", "map"]}),
+        group({"type": {"str_replace": {"template": "OS::Heat::None", "params": {"1": LATER}}}}),
+        group(resource("n.yaml", n=LATER)),
+        chain(["n.yaml", "n.yaml"], {"n": LATER}),
+        resource("OS::Heat::Stack", template=FILES["n.yaml"], parameters={"n": LATER}),
+        resource("down.yaml", n=4),
+        resource("down.yaml", n=LATER),
+    ],
+)
+def test_what_may_be_right_is_made(site: StackSite, it: Any) -> None:
+    judged = site.stack("POST", "/validate", body(it))
+    assert (judged.status, judged.body.get("Warnings")) == (200, None), judged
+    made = site.make(**body(it))
+    assert made["stack_status"] == "CREATE_COMPLETE", made["stack_status_reason"]
+
+
+@pytest.mark.parametrize(
+    ("it", "words"),
+    [
+        (resource("n.yaml"), "resources.it<n.yaml>: The Parameter (n) was not provided."),
+        (group(resource("OS::Neutron::Pool")), IN_GROUP),
+    ],
+)
+def test_what_heat_finds_valid_is_a_warning(site: StackSite, it: Any, words: str) -> None:
+    (warning,) = site.stack("POST", "/validate", body(it)).body["Warnings"]
+    refused = site.stack("POST", "/stacks", {"stack_name": "one", **body(it)})
+    assert (refused.status, refused.body["explanation"]) == (400, warning)
+    assert words in warning
+
+
+def test_only_so_many_stacks_are_looked_into(site: StackSite) -> None:
+    """Five small files stand for millions; a file that is missing is seen all the same."""
+    files = {"4.yaml": json.dumps(template_of())} | FILES
+    for level in range(4):
+        several = {f"r{at}": resource(f"{level + 1}.yaml") for at in range(50)}
+        files[f"{level}.yaml"] = json.dumps(template_of(**several))
+    assert check_within.STACKS_MAX < 50**2
+    for last, status in (("typo.yaml", 200), ("no.yaml", 400)):
+        template = template_of(a=resource("0.yaml"), z=resource(last))
+        assert (
+            site.stack("POST", "/validate", {"template": template, "files": files}).status == status
+        )
