@@ -19,6 +19,12 @@ PARTS = ("template", "environment", "files")
 HELD = "snapshot"  # in a resource's data: what the last snapshot has made of it
 
 
+def made_of(held: Row, properties: Mapping[str, Any]) -> dict[str, Any]:
+    """Properties of a resource that is made of its image or backup. Pure."""
+    kept = {key: value for key, value in properties.items() if key not in held["instead_of"]}
+    return {**kept, held["property"]: held["id"]}
+
+
 async def told(db: Connection, row: Row) -> Row:
     """A stack as Heat's `abandon` and `export` tell it; stacks within it are among its resources."""
     inner = await rows.among(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")

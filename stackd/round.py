@@ -58,7 +58,7 @@ class Round(Look):
             status, reason = FAILED, failure(action, failed[0], failed[0]["reason"])
         async with self.writing() as db:
             if action == SNAPSHOT:
-                await snapshots.end(db, self._stack, status, reason)
+                await snapshots.end(db, self._service, self._stack, status, reason)
             await self._conclude(status, reason)
 
     async def _begin(self, row: Row) -> None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import copy
+from collections.abc import Iterator
 from typing import Any
 
 import sqlalchemy as sa
@@ -19,6 +20,7 @@ from stackd import handover, room, stacks
 from stackd.fault import StackFault
 from stackd.handover import HELD
 from stackd.kinds.kind import Task
+from stackd.kinds.nested import MEMBERSHIP
 from stackd.service import Service
 from stackd.tables import snapshot
 
@@ -32,6 +34,13 @@ async def of_stack(db: Connection, stack_id: str) -> list[Row]:
     columns = [one for one in TABLE.c if one.name != "data"]
     statement = sa.select(*columns).where(TABLE.c.stack_id == stack_id)
     return await rows.rows(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
+
+
+async def all_in(db: Connection, stack_id: str) -> list[Row]:
+    """Of the resources of a stack and of all within it: what a snapshot asks about."""
+    held = stacks.RESOURCES.c
+    statement = sa.select(*held["id", "name", "kind", "data"])
+    return await rows.rows(db, statement.where(held.stack_id.in_(stacks.tree(stack_id))))
 
 
 async def begin(db: Connection, service: Service, stack: Row, name: str) -> Row:
@@ -51,15 +60,19 @@ async def begin(db: Connection, service: Service, stack: Row, name: str) -> Row:
         "created_us": service.now_us(),
     }
     await rows.insert(db, TABLE, row)
-    for one in await stacks.resources_of(db, stack["id"]):
+    for one in await all_in(db, stack["id"]):
         if HELD in one["data"]:  # that of the snapshot before, which is not this one's to remove
             data = {key: value for key, value in one["data"].items() if key != HELD}
             await rows.update(db, stacks.RESOURCES, one["id"], {"data": data})
     return row
 
 
-async def end(db: Connection, stack: Row, status: str, reason: str) -> None:
-    """All resources have been asked: what there is now is in the snapshot."""
+async def end(db: Connection, service: Service, stack: Row, status: str, reason: str) -> None:
+    """What there is now is in the snapshot of the outermost stack; those within make nothing more, which nobody would remove."""
+    if status == stacks.FAILED:
+        await stacks.break_off(db, service, stack["id"])
+    if stack["owner_id"] is not None:
+        return
     data = await handover.told(db, await stacks.get(db, stack["id"]))
     data |= {name: stack["wanted"].get(name, ()) for name in GIVEN}
     mine = (TABLE.c.stack_id == stack["id"], TABLE.c.status == stacks.IN_PROGRESS)
@@ -69,21 +82,49 @@ async def end(db: Connection, stack: Row, status: str, reason: str) -> None:
 
 async def remove(db: Connection, service: Service, stack: Row, row: Row) -> None:
     """Forget one, with its images and backups. Raises Refused, Unavailable."""
-    for name, one in (row["data"].get("resources") or {}).items():
-        if held := one["resource_data"].get(HELD):
-            task = Task(service, stack, {"name": name, "data": {}}, {})
-            with contextlib.suppress(NotFound):
-                await task.ask("DELETE", f"{held['path']}/{held['id']}")
+    for name, held in _held(row["data"].get("resources") or {}):
+        task = Task(service, stack, {"name": name, "data": {}}, {})
+        with contextlib.suppress(NotFound):
+            await task.ask("DELETE", f"{held['path']}/{held['id']}")
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 
-def wanted(row: Row) -> dict[str, Any]:
-    """What a stack is to be to be as it was: its template then, with resources made of their images and backups. Pure."""
+def _held(resources: Row) -> Iterator[tuple[str, Row]]:
+    """All that was made of these and of those within them, with the name of whose it is."""
+    for name, one in resources.items():
+        if held := one["resource_data"].get(HELD):
+            yield name, held
+        yield from _held(one.get("resources") or {})
+
+
+def wanted(row: Row, mark: str) -> dict[str, Any]:
+    """What a stack is to be to be as it was: its template then, with resources made of their images and backups. Pure.
+
+    Many stacks within may be of one template, so for these that is said beside it. `mark` tells this time from others.
+    """
     found: dict[str, Any] = copy.deepcopy({name: row["data"][name] for name in handover.PARTS})
+    within = {}
     for name, one in row["data"]["resources"].items():
         if held := one["resource_data"].get(HELD):
             definition = found["template"]["resources"][name]
-            given = definition.get("properties") or {}
-            kept = {key: value for key, value in given.items() if key not in held["instead_of"]}
-            definition["properties"] = {**kept, held["property"]: held["id"]}
+            definition["properties"] = handover.made_of(held, definition.get("properties") or {})
+        elif "resources" in one:
+            within[name] = one
+    return {**found, "restored": _restored(within, mark)}
+
+
+def _restored(resources: Row, mark: str) -> Row:
+    """By their names: what each is made of; of a stack the same of all in it, and of a group who was in it."""
+    found = {}
+    for name, one in resources.items():
+        data = one["resource_data"]
+        if HELD in data:
+            found[name] = {"type": one["type"], HELD: data[HELD]}
+        elif "resources" in one:
+            found[name] = {
+                "type": one["type"],
+                "mark": mark,
+                "data": {key: data[key] for key in MEMBERSHIP if key in data},
+                "resources": _restored(one["resources"], mark),
+            }
     return found

@@ -68,6 +68,7 @@ class Wanted(msgspec.Struct, frozen=True):
         0  # of a group: after a member was made or changed, before those that wait for it
     )
     facade: dict[str, Any] = {}  # of the resource that it is in the stack around it
+    restored: dict[str, Any] = {}  # what a snapshot says of its resources: see `stackd.snapshots`
 
 
 def received(body: Mapping[str, Any], former: Wanted | None = None) -> Wanted:
@@ -100,7 +101,10 @@ def received(body: Mapping[str, Any], former: Wanted | None = None) -> Wanted:
         )
     environment = msgspec.structs.replace(environment, parameters=own)
     converge = bool(body.get("converge"))
-    return Wanted(dict(template or {}), environment, files, converge=converge)
+    found = Wanted(dict(template or {}), environment, files, converge=converge)
+    if former is not None and (found.template, files) == (former.template, former.files):
+        return msgspec.structs.replace(found, restored=former.restored)
+    return found
 
 
 def _types(
@@ -200,7 +204,7 @@ class Design:
         self.version = self.template.version
         self.environment, self.converges = wanted.environment, wanted.converge
         self._secrets = wanted.secrets
-        self.region = wanted.region
+        self.region, self.restored = wanted.region, wanted.restored
         self.known: dict[str, Known] = {}
         self._files, self._facade = wanted.files, wanted.facade
         parameters.checked(self.template)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
 from typing import Any
 
 from core import rows
@@ -19,12 +18,12 @@ from stackd.api.view import masked
 from stackd.cloudformation.template import is_amazon
 from stackd.configs import time_text
 from stackd.fault import StackFault, TemplateFault, invalid
-from stackd.kinds.nested import Nested
-from stackd.kinds.table import kind_of
 from stackd.rights import givers, is_closed
 from stackd.service import Service
 
 GIVEN = Shape({"name": nullable(text(0, 255))})
+# their properties name no image or backup of their own; the template of the last may be another by then
+NOT_KEPT = ("AWS::EC2::", "AWS::AutoScaling::Instance", "AWS::CloudFormation::Stack")
 
 
 class Snapshots:
@@ -75,7 +74,7 @@ class Snapshots:
         async with self._database.write() as db:
             stack = await found(db, call)
             check_rest(stack)
-            _check_kept(stack, await stacks.resources_of(db, stack["id"]))
+            await _check_kept(db, stack)
             name = call.body.get("name") or f"snapshot-{stack['name']}"[:255]
             row = await snapshots.begin(db, self._service, stack, name)
             await self._begin(db, stack, stacks.SNAPSHOT)
@@ -104,7 +103,8 @@ class Snapshots:
         if row["status"] != stacks.COMPLETE:
             raise StackFault(400, "RestoreNotPossible", "The snapshot is not complete.")
         admins = givers(call.identity, stack["project_id"], row["data"].get("admins", ()))
-        wanted = {**snapshots.wanted(row), "admins": admins}
+        wanted = snapshots.wanted(row, self._service.new_id())
+        wanted |= {"admins": admins, "region": self._service.region}
         wanted |= {name: row["data"].get(name, ()) for name in ("hiders", "secrets")}
         try:
             await self._service.offload(checked, self._service, {**stack, "wanted": wanted})
@@ -119,15 +119,13 @@ class Snapshots:
         return Answer(None)
 
 
-def _check_kept(stack: Row, held: Iterable[Row]) -> None:
-    """Raise Fault 501 for what no snapshot brings back. Pure."""
+async def _check_kept(db: Connection, stack: Row) -> None:
+    """Raise Fault 501 for what no snapshot brings back."""
     text_ = ""
     if is_amazon(stack["wanted"]["template"]):
         text_ = "Snapshots of stacks in CloudFormation's language are not built"
-    for one in held:
-        if isinstance(kind_of(one["kind"], one["name"]), Nested):
-            text_ = f"Snapshots of stacks within others are not built: {one['name']}"
-        if one["kind"].startswith("AWS::EC2::"):
+    for one in await snapshots.all_in(db, stack["id"]):
+        if one["kind"].startswith(NOT_KEPT):
             text_ = f"Snapshots of {one['kind']} are not built: {one['name']}"
     if text_:
         raise StackFault(501, "NotSupported", text_)

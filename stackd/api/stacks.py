@@ -391,7 +391,7 @@ class Stacks:
             removers = givers(call.identity, row["project_id"])
             columns["wanted"] = {**row["wanted"], "removers": removers}
             if row["action"] == stacks.SNAPSHOT:  # what has begun is known by it
-                await snapshots.end(db, row, stacks.FAILED, "its stack is deleted")
+                await snapshots.end(db, self._service, row, stacks.FAILED, "its stack is deleted")
             await take_over(self._service, db, call, row)
             await stacks.go_on(
                 db, self._service, await stacks.change(db, self._service, row, **columns)

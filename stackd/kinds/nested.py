@@ -29,9 +29,11 @@ GROUP_MAX = 1000
 SOURCES = "OS::sources"  # a property of ours: by what files and environment are known
 FACADE = "OS::facade"  # another: what the stack within may ask of the resource that it is
 ASKED = "OS::asked"  # another: resources within of which those around it need to be told
+RESTORED = "OS::restored"  # another: what a snapshot says of it and of all in it
 POLICY = "OS::update_policy"  # another: how many members of a group are made or changed at a time
 MEMBER = {"type": NEEDED_TEXT, "properties": Property("map"), "metadata": Property("map")}
 SIZES = ("count", "index_var", "min_size", "max_size", "desired_capacity")  # what `members` asks
+MEMBERSHIP = ("size", "gone")  # in a group's data: who is in it, besides what its template says
 ROLLING, BATCH = "rolling_update", "batch_create"
 BATCHES = Property(
     "map",
@@ -231,7 +233,12 @@ class Nested(Kind):
             hiders=above.hiders,
             facade={"metadata": {}, "deletion_policy": "Delete", "update_policy": {}}
             | task.properties.get(FACADE, {}),
+            restored=self.restored(task),
         )
+
+    def restored(self, task: Task) -> Row:
+        """What a snapshot says of the resources in it."""
+        return dict(task.properties.get(RESTORED, {}).get("resources", {}))
 
 
 class Stack(Nested):
@@ -306,7 +313,7 @@ class File(Nested):
         given = {
             key: one
             for key, one in task.properties.items()
-            if one is not None and key not in {SOURCES, FACADE, ASKED}
+            if one is not None and key not in {SOURCES, FACADE, ASKED, RESTORED}
         }
         return self._inside(task, loaded(self.text(task)), given)
 
@@ -389,8 +396,23 @@ class ResourceGroup(Nested):
         }
         return self._of(task, known) if known else None
 
+    async def prepare(self, task: Task) -> None:
+        """It may be one that a snapshot brings back."""
+        _recall(task)
+        await super().prepare(task)
+
+    def restored(self, task: Task) -> Row:
+        """Who has left since, and comes again, is new."""
+        names = set(task.data.get("recalled", ()))
+        return {name: one for name, one in super().restored(task).items() if name in names}
+
     async def plan(self, task: Task) -> None:
         """Those that are to go for good are told by their names, or by what stands for them."""
+        if _recall(task):
+            return
+        if recalled := task.data.get("recalled"):
+            there = {row["name"] for row in await self.held(task)}
+            task.data["recalled"] = sorted(there.intersection(recalled))
         if policies := task.properties.get("removal_policies"):
             asked = {str(one) for policy in policies for one in policy.get("resource_list") or ()}
             before, held = _removed(task), await self.held(task)
@@ -419,6 +441,18 @@ class ResourceGroup(Nested):
         members = {row["name"]: _told(row) for row in held}
         told = {"refs": list(refs.values()), "refs_map": refs, MEMBERS: members}
         return {**told, "removed_rsrc_list": sorted(_removed(task), key=int)}
+
+
+def _recall(task: Task) -> bool:
+    """A group has the members that it had at a snapshot, once for each time that this is restored; whether that is now."""
+    said = task.properties.get(RESTORED)
+    if said is None or task.data.get("restored") == said["mark"]:
+        return False
+    kept = {name: one for name, one in task.data.items() if name not in MEMBERSHIP}
+    task.data = (
+        kept | said["data"] | {"restored": said["mark"], "recalled": sorted(said["resources"])}
+    )
+    return True
 
 
 def _reference(row: Row) -> Any:

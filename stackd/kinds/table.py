@@ -9,6 +9,7 @@ from core.rows import Row
 from stackd.environment import is_template
 from stackd.fault import TemplateFault
 from stackd.functions import NOTHING, UNKNOWN, attributes_in
+from stackd.handover import HELD, made_of
 from stackd.kinds import (
     absent,
     alarm,
@@ -114,6 +115,10 @@ def properties_of(design: Design, name: str) -> tuple[str, Kind, dict[str, Any]]
     given = _given(design, name)
     if given is None:
         return target, kind, dict.fromkeys(kind.properties, UNKNOWN)
+    restored = design.restored.get(name, {})
+    restored = restored if restored.get("type") == definition.type else {}
+    if HELD in restored:
+        given = made_of(restored[HELD], given)
     found = kind.checked(given, f"{place}.properties")
     if definition.deletion_policy == "Snapshot" and not kind.can_be_copied(found):
         text = '"Snapshot" deletion policy not supported: it is for volumes, and servers with an image that take no volume along'
@@ -122,6 +127,8 @@ def properties_of(design: Design, name: str) -> tuple[str, Kind, dict[str, Any]]
         kind.check(found, design.region)
     if isinstance(kind, nested.Nested):  # it changes with what it is made of, too
         found[nested.SOURCES] = design.sources
+        if restored:
+            found[nested.RESTORED] = restored
         if asked := design.asked_within.get(name):
             found[nested.ASKED] = sorted(asked)
         if definition.metadata or definition.deletion_policy != "Delete":

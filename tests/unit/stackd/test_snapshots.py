@@ -7,8 +7,10 @@ from typing import Any
 
 import pytest
 
+from core import rows
+from stackd.stacks import RESOURCES
 from tests.compute_site import IMAGE, NETWORK, PROJECTS
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.stack_site import StackSite, for_test, resource, slow, template_of
 
 
 def test_a_stack_is_what_it_was(site: StackSite) -> None:
@@ -37,13 +39,6 @@ def test_a_stack_is_what_it_was(site: StackSite) -> None:
     assert site.delete() == "DELETE_COMPLETE"
     assert site.call("GET", "/backups", prefix="/volume/v3").body["backups"] == []
     assert site.call("GET", f"/images/{held['id']}", prefix="/image/v2").status == 404
-
-
-def test_what_is_within_is_no_part_of_a_snapshot(site: StackSite) -> None:
-    """So there is none, rather than half of one."""
-    site.make(template_of(group=resource("OS::Heat::ResourceGroup", resource_def=for_test())))
-    assert site.stack("POST", f"{site.path()}/snapshots", {}).status == 501
-    assert site.stack("GET", f"{site.path()}/snapshots").body == {"snapshots": []}
 
 
 def _taken(site: StackSite, name: str, status: str = "COMPLETE") -> str:
@@ -111,9 +106,123 @@ def test_what_an_adopted_stack_is_said_to_have_made_is_not_removed(site: StackSi
     [
         {"Resources": {"disk": {"Type": "OS::Cinder::Volume", "Properties": {"size": 1}}}},
         template_of(disk=resource("AWS::EC2::Volume", Size=1, AvailabilityZone="nova")),
+        template_of(
+            group=resource(
+                "OS::Heat::ResourceGroup",
+                resource_def=resource("AWS::EC2::Volume", Size=1, AvailabilityZone="nova"),
+            )
+        ),
     ],
 )
 def test_what_could_not_be_had_back_is_not_taken(site: StackSite, template: Any) -> None:
     site.make(template)
     assert site.stack("POST", f"{site.path()}/snapshots", {}).status == 501
     assert _backups(site) == []
+
+
+DISK = resource("OS::Cinder::Volume", size=1)
+SERVER = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
+
+
+def _within(site: StackSite, kind: dict[str, Any]) -> list[dict[str, Any]]:
+    """Resources of a type, however deep."""
+    path = f"{site.path()}/resources?nested_depth=5&with_detail=1&type={kind['type']}"
+    return list(site.stack("GET", path).body["resources"])
+
+
+def _disks(site: StackSite) -> set[str]:
+    return {one["physical_resource_id"] for one in _within(site, DISK)}
+
+
+def _sources(site: StackSite) -> list[str]:
+    """Backups of which its volumes are made."""
+
+    async def read() -> list[str]:
+        async with site.database.read() as db:
+            held = await rows.matching(db, RESOURCES, kind=DISK["type"])
+        return [one["properties"]["backup_id"] or "" for one in held]
+
+    return sorted(site.run(read()))
+
+
+def _restore(site: StackSite, snapshot: str) -> None:
+    assert site.stack("POST", f"{site.path()}/snapshots/{snapshot}/restore").status == 202
+    restored = site.made()
+    assert restored["stack_status"] == "RESTORE_COMPLETE", restored["stack_status_reason"]
+
+
+@pytest.mark.parametrize("has_gone", [False, True])
+def test_all_within_is_what_it_was(site: StackSite, has_gone: bool) -> None:
+    """Each member of one template has its own backup, and keeps what it is made of through an update that gives no template."""
+    group = resource("OS::Heat::ResourceGroup", count=2, resource_def=resource("in.yaml"))
+    here = {"context": {"region_name": "RegionOne"}}
+    text = resource("OS::Heat::Stack", template=json.dumps(template_of(server=SERVER)), **here)
+    files = {"in.yaml": json.dumps(template_of(disk=DISK))}
+    site.make(template_of(group=group, text=text), files=files)
+    first = _taken(site, "first")
+    backups = sorted(_backups(site))
+    assert len(backups) == 2
+    if has_gone:
+        site.change(template_of())
+    _restore(site, first)
+    assert _sources(site) == backups
+    (server,) = _within(site, SERVER)
+    image = site.show(server["physical_resource_id"])["image"]["id"]
+    assert image != IMAGE
+    disks = _disks(site)
+    assert site.stack("PATCH", site.path(), {"converge": True, "files": {}}).status == 202
+    assert (site.made()["stack_status"], _disks(site)) == ("UPDATE_COMPLETE", disks)
+    second = _taken(site, "second")
+    assert site.stack("DELETE", f"{site.path()}/snapshots/{second}").status == 204
+    site.settle()
+    assert sorted(_backups(site)) == backups
+    assert site.delete() == "DELETE_COMPLETE"
+    assert _backups(site) == []
+    assert site.call("GET", f"/images/{image}", prefix="/image/v2").status == 404
+
+
+def test_a_group_has_the_members_that_it_had(site: StackSite) -> None:
+    """Whatever its policies did since; one that leaves afterwards and comes again needs no backup."""
+    group = resource("OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=DISK)
+    given: Any = {"auto_scaling_group_id": {"get_resource": "group"}}
+    given["adjustment_type"] = "change_in_capacity"
+    policies = {
+        name: resource("OS::Heat::ScalingPolicy", scaling_adjustment=step, **given)
+        for name, step in (("up", 1), ("down", -1))
+    }
+
+    def scale(name: str) -> None:
+        assert site.stack("POST", f"{site.path()}/resources/{name}/signal", {}).status == 200
+        assert site.made()["stack_status"] == "UPDATE_COMPLETE"
+
+    site.make(template_of(group=group, **policies))
+    scale("up")
+    first = _taken(site, "first")
+    scale("down")
+    _restore(site, first)
+    assert _sources(site) == sorted(_backups(site))
+    assert len(_disks(site)) == 2
+    assert site.stack("DELETE", f"{site.path()}/snapshots/{first}").status == 204
+    scale("down")
+    stays = _disks(site)
+    scale("up")
+    assert stays < _disks(site)
+    assert _sources(site)[0] == ""
+
+
+def test_a_snapshot_that_is_broken_off_leaves_no_backup(site: StackSite) -> None:
+    """A stack within does not go on with it while that around it is being deleted."""
+    inner = template_of(first=slow(5, action="snapshot"), disk=DISK | {"depends_on": "first"})
+    last = slow(60, action="delete", depends_on="inner")
+    site.make(template_of(inner=resource("OS::Heat::Stack", template=json.dumps(inner)), last=last))
+    assert site.stack("POST", f"{site.path()}/snapshots", {}).status == 200
+    site.look()
+    assert site.delete() == "DELETE_COMPLETE"
+    assert _backups(site) == []
+
+
+def test_a_stack_within_has_no_snapshot_of_its_own(site: StackSite) -> None:
+    site.make(template_of(group=resource("OS::Heat::ResourceGroup", resource_def=DISK)))
+    inner = site.resources()["group"]["physical_resource_id"]
+    assert site.stack("POST", f"/stacks/{inner}/{inner}/snapshots", {}).status == 409
+    assert site.stack("GET", f"/stacks/{inner}/{inner}/snapshots").body == {"snapshots": []}
