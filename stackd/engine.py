@@ -29,7 +29,7 @@ from stackd.kinds.kind import Kind, NeedsAdmin, Task
 from stackd.kinds.table import check_external, fate, is_broken, kind_of, properties_of
 from stackd.look import Look, failure
 from stackd.rights import admins_of
-from stackd.round import ROUNDS, Round, is_there
+from stackd.round import ROUNDS, Round, drift, is_there
 from stackd.service import Service
 from stackd.stacks import (
     ADOPT,
@@ -222,8 +222,7 @@ class Change(Look):
                 return
             is_same, changes = False, dict[str, str]()
             if row is not None:
-                is_asked = design.converges and is_there(row) and row["kind"] == target
-                live = await kind.live(self._task(row)) if is_asked else {}
+                live = await drift(design, self._task(row), target)
                 is_same, changes = fate(row, target, properties, live)
             if not is_new and await self._is_held("pre-update", fresh, row):  # changed or not
                 return

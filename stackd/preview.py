@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import graphlib
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 from core.rows import Row
@@ -35,7 +35,7 @@ def shown(value: Any) -> Any:
 def changes(design: Design, held: Iterable[Row]) -> Changes:
     """What an update does to each resource, and why, without a look into stacks within. Raises TemplateFault."""
     found: Changes = {}
-    for _ in steps(design, held, found):
+    for _ in steps(design, held, found, {}):
         pass
     return found
 
@@ -48,9 +48,12 @@ def foresee(design: Design, row: Row, attributes: Row) -> None:
 
 
 def steps(
-    design: Design, held: Iterable[Row], found: Changes
+    design: Design, held: Iterable[Row], found: Changes, live: Mapping[str, Row]
 ) -> Iterator[tuple[Row, Nested, dict[str, Any]]]:
-    """The same into `found`. It stops at each stack within that is changed in place, of which who looks into it may `foresee` more."""
+    """The same into `found`. It stops at each stack within that is changed in place, of which who looks into it may `foresee` more.
+
+    `live` is what has been found other than it was made, by the ids of resources.
+    """
     current = {row["name"]: row for row in held if not row["replaced"]}
     found |= {name: [] for name in (UNCHANGED, UPDATED, REPLACED, ADDED, DELETED)}
     for name in graphlib.TopologicalSorter(design.needs).static_order():
@@ -64,7 +67,7 @@ def steps(
             continue
         check_external(target, row)
         told |= {"physical_resource_id": row["physical_id"], "resource_id": row["id"]}
-        is_same, other = fate(row, target, after, {})
+        is_same, other = fate(row, target, after, live.get(row["id"], {}))
         if row["physical_id"] and (action := design.restricted(name, other, is_same=is_same)):
             told["restricted"] = action  # the update fails there
         if not is_same:

@@ -4,16 +4,18 @@ from __future__ import annotations
 
 import logging
 from collections import defaultdict
+from typing import Any
 
 from core import rows
 from core.errors import Refused, Unavailable
 from core.rows import Row
 from stackd import snapshots, stacks
 from stackd.fault import ODD
-from stackd.kinds.kind import NeedsAdmin
-from stackd.kinds.table import kind_of
+from stackd.kinds.kind import NeedsAdmin, Task
+from stackd.kinds.table import is_broken, kind_of
 from stackd.look import Look, failure
 from stackd.stacks import CHECK, COMPLETE, FAILED, IN_PROGRESS, RESOURCES, RESUME, SNAPSHOT, SUSPEND
+from stackd.wanted import Design
 
 log = logging.getLogger("ringstack.stacks")
 ROUNDS = (CHECK, SUSPEND, RESUME, SNAPSHOT)
@@ -101,6 +103,13 @@ def _first(there: list[Row], *, backwards: bool) -> dict[str, set[str]]:
             later, earlier = (need, row["name"]) if backwards else (row["name"], need)
             found[later].add(earlier)
     return found
+
+
+async def drift(design: Design, task: Task, target: str) -> dict[str, Any]:
+    """A resource's properties as they are by now, if its stack is to converge: who previews and who does it ask here. Raises NotFound when it has gone."""
+    row = task.row
+    is_asked = design.converges and is_there(row) and row["kind"] == target and not is_broken(row)
+    return await kind_of(target, row["name"]).live(task) if is_asked else {}
 
 
 def is_there(row: Row) -> bool:

@@ -310,16 +310,18 @@ class Stacks:
 
     async def preview_update(self, call: Call) -> dict[str, Any]:
         """What an update would do to each resource; with `show_nested` to those of stacks within, too."""
-        if call.body.get("converge"):
-            raise StackFault(501, "NotSupported", "A preview does not look at what there is.")
+        if call.body.get("converge"):  # other services are asked, as by the update
+            check_rights(call)
         async with self._database.read() as db:
             row = await found(db, call)
             held = await stacks.resources_of(db, row["id"])
+            keeper = await _keeper(self._service, db, call, row)
         if row["deleted_us"]:
             raise stacks.absent(row["id"])
         change = await self._changed(call, row, held)
         try:
-            own_, *within = await levels(self._service, {**row, "wanted": change.wanted}, Room())
+            asked = {**row, **keeper, "action": stacks.UPDATE, "wanted": change.wanted}
+            own_, *within = await levels(self._service, asked, Room())
         except Refused as error:
             raise _refusal(call, row, error) from None
         told = await self._offload(view.changes, *own_)
@@ -548,12 +550,17 @@ def check_rights(call: Call) -> None:
 
 async def take_over(service: Service, db: Connection, call: Call, row: Row) -> None:
     """Who changes a stack last is who it acts for from then on, in all of it; an administrator from elsewhere only when nobody else is left."""
+    if keeper := await _keeper(service, db, call, row):
+        await rows.update_where(db, stacks.TABLE, keeper, stacks.TABLE.c.root_id == row["root_id"])
+
+
+async def _keeper(service: Service, db: Connection, call: Call, row: Row) -> Row:
+    """The columns that this changes."""
     project_id = row["project_id"]
     is_from_here = call.identity.project_id == project_id
     if not is_from_here and await service.roles_of(db, project_id, row["user_id"]):
-        return
-    keeper = {"user_id": call.identity.user_id, "user_name": call.identity.user_name}
-    await rows.update_where(db, stacks.TABLE, keeper, stacks.TABLE.c.root_id == row["root_id"])
+        return {}
+    return {"user_id": call.identity.user_id, "user_name": call.identity.user_name}
 
 
 def check_rest(row: Row) -> None:

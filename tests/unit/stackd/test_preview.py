@@ -207,3 +207,57 @@ def test_functions_that_were_not_too_much_are_not_in_an_update(site: StackSite) 
     given = {"text": "x" * 100_000}
     assert site.make(made, parameters=given)["stack_status"] == "CREATE_COMPLETE"
     assert foretold(site, made, parameters=given) == {"first": "unchanged"}
+
+
+def test_a_preview_that_converges_sees_what_was_done_by_hand(site: StackSite) -> None:
+    """Also within. It changes nothing, and the update then does what it said."""
+    net = resource("OS::Neutron::Net", name="n")
+    made = template_of(
+        renamed=net,
+        gone=net,
+        same=net,
+        named=resource(TEXT, config={"get_resource": "gone"}),
+        group=resource(GROUP, count=2, resource_def=net),
+    )
+
+    def held() -> dict[str, dict[str, Any]]:
+        listed = site.stack("GET", f"{site.path()}/resources?nested_depth=1").body["resources"]
+        return {one["resource_name"]: one for one in listed}
+
+    def said(**more: Any) -> dict[str, tuple[str, Any]]:
+        path = f"{site.path()}/preview?show_nested=1"
+        told = site.stack("PUT", path, {"template": made, **more}).body["resource_changes"]
+        return {
+            one["resource_name"]: (how, one["because"])
+            for how, some in told.items()
+            for one in some
+            if how != "unchanged"
+        }
+
+    site.make(made)
+    before = held()
+    for name, method in (("renamed", "PUT"), ("0", "PUT"), ("gone", "DELETE"), ("1", "DELETE")):
+        path = f"/networks/{before[name]['physical_resource_id']}"
+        body = {"network": {"name": "x"}} if method == "PUT" else None
+        assert site.call(method, path, body, prefix="/network/v2.0").status < 300
+    assert said() == {}
+    told = said(converge=True)
+    assert told.pop("group")[0] == "updated"
+    assert told == {
+        **dict.fromkeys(("renamed", "0"), ("updated", ["name"])),
+        **dict.fromkeys(("gone", "1"), ("replaced", [])),
+        "named": ("replaced", ["config"]),
+    }
+    assert held() == before
+    assert site.change(made, converge=True)["stack_status"] == "UPDATE_COMPLETE"
+    done = {
+        name: "replaced" if one["physical_resource_id"] != before[name]["physical_resource_id"]
+        else one["resource_status"]
+        for name, one in held().items()
+    }  # fmt: skip
+    assert done == {
+        **dict.fromkeys(("renamed", "0", "group"), "UPDATE_COMPLETE"),
+        **dict.fromkeys(("gone", "1", "named"), "replaced"),
+        "same": "CREATE_COMPLETE",
+    }
+    assert said(converge=True).keys() == {"group"}

@@ -245,3 +245,6 @@ def test_access_rules_are_not_passed_by_way_of_a_stack(site: StackSite) -> None:
         assert ("token=" in str(shown)) != is_ruled
         status, _ = site.run(site.service.apps.ask(context, "PUT", f"{path}/preview", body))
         assert status == (200 if is_ruled else 400)
+        asked = {"template": template_of(), "converge": True}
+        status, _ = site.run(site.service.apps.ask(context, "PUT", f"{path}/preview", asked))
+        assert status == (403 if is_ruled else 200)
