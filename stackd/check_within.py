@@ -21,12 +21,14 @@ from stackd.kinds.kind import Task
 from stackd.kinds.nested import File, Nested, ResourceGroup
 from stackd.kinds.table import check, kind_of, properties_of
 from stackd.languages import parsed
-from stackd.outline import CHARS_MAX, NOBODY
+from stackd.outline import NOBODY
 from stackd.service import Service
+from stackd.template import RESOURCES_MAX
 from stackd.wanted import LATER, Design, Wanted
 
 STACKS_MAX = 200  # that one request looks into
-READ_CHARS_MAX = 4 * CHARS_MAX  # of their files and environments, which each reads anew
+CHARS_MAX = 1 << 20  # of their templates, and of what their functions make
+READ_CHARS_MAX = 64 << 20  # of their files and environments, which each reads anew
 EXPRESSIONS_S = 1.0  # for those of all of them
 # Heat's validation lets a template be given other parameters than it has
 GIVEN = frozenset({"UnknownUserParameter", "UserParameterMissing"})
@@ -47,14 +49,15 @@ class _Judge:
         self._files = stack["wanted"]["files"]
         read_chars = sum(map(len, self._files.values())) + weight(stack["wanted"]["environment"])
         self._stacks_left = min(STACKS_MAX, READ_CHARS_MAX // read_chars)
-        self._chars_left, self._evaluate = CHARS_MAX, Expressions(EXPRESSIONS_S)
+        self._resources_left, self._chars_left = RESOURCES_MAX, CHARS_MAX
+        self._evaluate = Expressions(EXPRESSIONS_S)
 
     def faults(
         self, stack: Row, design: Design, depth: int, *, is_group: bool = False
     ) -> dict[str, str]:
         """Those that are borne, by the names of resources. Raises TemplateFault for others."""
         found = check(design, self._borne)
-        self._chars_left -= design.made_chars
+        self._chars_left -= design.made_chars if depth else 0
         design.afresh(design.evaluate)
         for name, one in design.resources.items():
             target = design.environment.type_of(name, one.type)
@@ -62,7 +65,7 @@ class _Judge:
                 continue
             _, kind, properties = properties_of(design, name)
             assert isinstance(kind, Nested), "external_id is refused for it"
-            row = {"id": NOBODY, "name": name, "kind": target, "physical_id": None, "data": {}}
+            row: Row = {"id": NOBODY, "name": name, "kind": target, "physical_id": None, "data": {}}
             place = f"resources.{name}<{target if isinstance(kind, File) else 'nested_stack'}>"
             try:
                 task = Task(self._service, stack, row, properties)
@@ -83,7 +86,8 @@ class _Judge:
             raise TemplateFault(text, kind="RequestLimitExceeded")
         if isinstance(kind, File):
             kind.text(task)
-        if self._stacks_left <= 0 or self._chars_left <= 0 or self._evaluate.is_spent:
+        left = min(self._stacks_left, self._resources_left, self._chars_left)
+        if left <= 0 or self._evaluate.is_spent:
             return {}
         wanted = kind.sample(task)
         if wanted is None:
@@ -103,6 +107,7 @@ class _Judge:
         inner = {**task.stack, "name": task.own_name(), "wanted": _as_kept(wanted)}
         facts = {**stacks.facts_of(inner), LATER: UNKNOWN}
         design = Design(wanted, facts, evaluate=self._evaluate, unknown=later)
+        self._resources_left -= len(design.template.resources)
         return self.faults(inner, design, depth, is_group=isinstance(kind, ResourceGroup))
 
 

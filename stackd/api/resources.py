@@ -231,7 +231,9 @@ class Resources:
         depth, held = _number(call, "nested_depth", 0, stacks.DEPTH_MAX), stacks.EVENTS.c
         limit = _number(call, "limit", EVENTS_LISTED_MAX, EVENTS_LISTED_MAX)
         order, descending = _order(call, is_nested=bool(depth))
-        conditions = [held[name].in_(values) for name, values in _filters(call, OF_EVENTS).items()]
+        conditions: list[sa.ColumnElement[bool]] = [
+            held[name].in_(values) for name, values in _filters(call, OF_EVENTS).items()
+        ]
         if "resource_name" in call.variables:
             conditions.append(held.resource_name == call.variables["resource_name"])
         async with self._database.read() as db:

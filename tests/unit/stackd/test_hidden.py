@@ -119,7 +119,7 @@ def leaks(site: StackSite, who: str, *words: str, configs: bool = True) -> list[
 
 def made_of(value: Any) -> dict[str, Any]:
     """Resources of all kinds that tell what they are given."""
-    deployment = {"server": "a-server", "signal_transport": "NO_SIGNAL"}
+    deployment: Any = {"server": "a-server", "signal_transport": "NO_SIGNAL"}
     deployment |= {"config": {"get_resource": "config"}, "input_values": {"word": value}}
     inputs = [{"name": "other", "default": value}]
     return {
@@ -162,7 +162,7 @@ def test_defaults_and_what_only_a_stack_within_hides_are_not_read(site: StackSit
     both = {"list_join": ["", [{"get_param": "own"}, {"get_param": "lent"}]]}
     inner = template_of(it=for_test(value=both)) | {"parameters": declared}
     told = resource("OS::Heat::Value", value={"get_attr": ["it", "resource.it.output"]})
-    more = {"environment": {"parameter_defaults": {"lent": SECRET}}}
+    more: Any = {"environment": {"parameter_defaults": {"lent": SECRET}}}
     files = {"in.yaml": json.dumps(inner)}
     site.make(template_of(it=resource("in.yaml"), told=told), files=files, **more)
     site.make(template_of() | {"parameters": {"own": declared["own"]}}, "two")
@@ -196,7 +196,7 @@ def test_a_reader_has_outputs_and_all_of_a_stack_that_hides_nothing(site: StackS
     inner = json.dumps(INNER | {"outputs": {"url": {"value": {"get_param": "url"}}}})
     it = resource("in.yaml", url={"get_param": "secret"})
     template = template_of({"asked": {"get_attr": ["it", "url"]}}, it=it)
-    more = {"parameters": {"secret": SECRET}, "files": {"in.yaml": inner}}
+    more: Any = {"parameters": {"secret": SECRET}, "files": {"in.yaml": inner}}
     site.make(template | {"parameters": {"secret": HIDDEN}}, **more)
     top = site.path()
     expected = {top, f"{top}/outputs/asked", f"DescribeStacks {top}"}
