@@ -13,7 +13,7 @@ from core.database import Connection
 from core.states import Step
 
 Row = dict[str, Any]
-ROWS_AT_ONCE = 500
+ROWS_AT_ONCE = 200
 
 
 async def first(db: Connection, statement: sa.Select[Any], values: Row | None = None) -> Row | None:

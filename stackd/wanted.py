@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from core.rows import Row
-from stackd import graph, parameters
+from stackd import parameters
 from stackd.environment import Environment, is_template, merged
 from stackd.fault import ODD, TemplateFault
 from stackd.functions import (
@@ -26,7 +26,8 @@ from stackd.functions import (
 )
 from stackd.languages import dialect_of, facts_in, parsed
 from stackd.rights import Admins
-from stackd.template import Definition, Template, loaded, measure, nearest, policy_of
+from stackd.structure import structure_of
+from stackd.template import Definition, loaded, measure, nearest, policy_of
 
 EXPORT_CHARS_MAX = 255
 FAILURES = (
@@ -200,7 +201,8 @@ class Design:
         unknown: Collection[str] = (),
     ) -> None:
         self.evaluate = evaluate
-        self.template: Template = parsed(wanted.template)
+        self._structure = structure_of(wanted.template, wanted.environment, facts)
+        self.template = self._structure.template
         self.version = self.template.version
         self.environment, self.converges = wanted.environment, wanted.converge
         self._secrets = wanted.secrets
@@ -224,32 +226,25 @@ class Design:
             if one.condition is None or self.holds(one.condition, f"resources.{name}.condition")
         }
         self.resources = {name: self._with_policy(one) for name, one in self.resources.items()}
-        every = self.template.resources
-        kinds = {name: self.environment.type_of(name, one.type) for name, one in every.items()}
-        self.needs = graph.needs_of(every, self._resources_in)
-        self.needs = graph.implied(every, kinds, self.needs)
-        self.needs = {name: self.needs[name] & self.resources.keys() for name in self.resources}
+        needs = self._structure.needs
+        self.needs = {name: needs[name] & self.resources.keys() for name in self.resources}
 
     def _with_policy(self, one: Definition) -> Definition:
         """Its deletion policy may be a function of parameters."""
         if isinstance(one.deletion_policy, str):
             return one
         place = f"resources.{one.name}.deletion_policy"
-        if any(self._resources_in(one.deletion_policy)):
+        if any(self._structure.resources_in(one.deletion_policy)):
             raise TemplateFault("it cannot be asked of a resource", place)
         told = self.value(one.deletion_policy, place)
         policy = policy_of(None if told is UNKNOWN else told, place)
         return msgspec.structs.replace(one, deletion_policy=policy)
 
-    def _resources_in(self, raw: Any) -> Iterator[str]:
-        named = dialect_of(self.version).names_in(raw)
-        return (name for name in named if not self.has_parameter(name))
-
     @property
     def told(self) -> set[str]:
         """Resources that outputs tell of."""
         outputs = self.template.outputs.values()
-        return {name for one in outputs for name in self._resources_in(one.value)}
+        return {name for one in outputs for name in self._structure.resources_in(one.value)}
 
     @functools.cached_property
     def asked_within(self) -> dict[str, set[str]]:
@@ -310,8 +305,7 @@ class Design:
 
     def has_parameter(self, name: str) -> bool:
         """See `functions.Scope`."""
-        is_known = name in self._facts or name in self.parameters
-        return is_known and name not in self.template.resources
+        return name in self._structure.parameter_names
 
     def mapping(self, name: str) -> Any:
         """See `functions.Scope`."""
