@@ -27,6 +27,7 @@ SAID = {"hooks": HOOKS, "restricted_actions": ("update", "replace")}  # of a res
 STRATEGIES = "parameter_merge_strategies"
 OVERWRITE, MERGE, DEEP = "overwrite", "merge", "deep_merge"
 TEMPLATES = (".yaml", ".yml", ".template", ".json")
+OLDER = {"OS::Quantum*": "OS::Neutron*"}  # Heat's own registry, below every other one
 
 
 class Environment(msgspec.Struct, frozen=True):
@@ -41,7 +42,7 @@ class Environment(msgspec.Struct, frozen=True):
         """The type, or the name of the template, that stands for a type in a resource. Raises TemplateFault for a circle."""
         own = section(self.resource_registry.get("resources"), "resource_registry.resources")
         registries = [one for pattern, one in own.items() if fnmatch.fnmatchcase(name, pattern)]
-        registries.append(self.resource_registry)
+        registries += [self.resource_registry, OLDER]
         seen = [kind]
         while (found := _mapped(registries, seen[-1])) is not None:
             if found in seen:

@@ -130,3 +130,12 @@ def test_a_default_is_looked_up_when_it_is_used(site: StackSite) -> None:
     assert site.stack("POST", "/validate", {"template": inner}).status == 200
     stack = site.make(template_of(one={"type": "i.yaml"}), files={"i.yaml": json.dumps(inner)})
     assert stack["stack_status_reason"].endswith("it does not validate nova.flavor")
+
+
+def test_types_of_networks_have_their_older_names_too(site: StackSite) -> None:
+    """What an environment says of the newer name holds for the older one."""
+    template = template_of(net=resource("OS::Quantum::Net"), port=resource("OS::Quantum::Port"))
+    registry = {"OS::Neutron::Port": "OS::Heat::None"}
+    made = site.make(template, environment={"resource_registry": registry})
+    assert made["stack_status"] == "CREATE_COMPLETE"
+    assert site.resources()["net"]["resource_type"] == "OS::Quantum::Net"
