@@ -30,7 +30,8 @@ def parsed(raw: Mapping[str, Any]) -> Template:
 
 def functions_of(version: str) -> dict[str, Function]:
     """What a version of Heat's own language has."""
-    lent = {name: amazon_functions.FUNCTIONS[name] for name, end in LENT.items() if version < end}
+    theirs = {**amazon_functions.FUNCTIONS, "Fn::Select": amazon_functions.heats_select}
+    lent = {name: theirs[name] for name, end in LENT.items() if version < end}
     return functions.functions_of(version) | lent
 
 

@@ -8,6 +8,7 @@ from __future__ import annotations
 import base64
 import ipaddress
 import itertools
+import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
@@ -102,21 +103,36 @@ def substitute(resolver: Resolver, raw: Any, place: str) -> Any:
     return "".join([*pieces, raw[at:]])
 
 
-def select(resolver: Resolver, raw: Any, place: str) -> Any:
-    """One of a list by its number; in Heat also one of a map by its name."""
+def select(resolver: Resolver, raw: Any, place: str, *, is_heats: bool = False) -> Any:
+    """One of a list by its number; in Heat also one of a map by its name, and of both as JSON.
+
+    What is not there is an empty text, as in Heat; but for a list in Amazon's language, which refuses that.
+    """
     if not isinstance(raw, list) or len(raw) != 2:
         raise TemplateFault("it needs a number and a list", place)
     which, several = resolver.value(raw[0], place), resolver.value(raw[1], place)
     if UNKNOWN in (which, several):
         return UNKNOWN
     try:
+        if several and isinstance(several, str):
+            several = json.loads(several)
+        if several in (None, ""):
+            return ""
         if isinstance(several, dict):
-            return several[str(which)]
-        if isinstance(several, list) and int(which) >= 0:
-            return several[int(which)]
-    except (KeyError, IndexError, TypeError, ValueError):
+            return several.get(str(which), "")
+        if isinstance(several, list):
+            if (-len(several) if is_heats else 0) <= int(which) < len(several):
+                return several[int(which)]
+            if is_heats:
+                return ""
+    except (TypeError, ValueError):
         pass
     raise TemplateFault(f"there is no value at {which!r:.40}", place)
+
+
+def heats_select(resolver: Resolver, raw: Any, place: str) -> Any:
+    """One of a list by its number, or of a map by its name; an empty text when it is not there."""
+    return select(resolver, raw, place, is_heats=True)
 
 
 def split(resolver: Resolver, raw: Any, place: str) -> Any:

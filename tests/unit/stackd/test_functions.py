@@ -99,3 +99,12 @@ def test_many_names_are_replaced_in_one_text() -> None:
     text = " ".join(names)
     found = resolved({"str_replace": {"template": text, "params": names}})
     assert found == " ".join(names.values())
+
+
+@pytest.mark.parametrize("number", [-1, 1])
+def test_amazons_language_selects_nothing_beyond_a_list(number: int) -> None:
+    template = {"Resources": {"One": {"Type": "OS::Heat::None"}}}
+    facts = {"OS::stack_name": "s", "OS::stack_id": "i", "OS::project_id": "p"}
+    design = Design(Wanted(template), facts, evaluate=Expressions())
+    with pytest.raises(TemplateFault, match="no value"):
+        design.value({"Fn::Select": [number, ["a"]]}, "here")
