@@ -9,6 +9,7 @@ from typing import Any
 
 import msgspec
 
+from stackd.cloudformation.template import AMAZON, VERSIONS
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.pattern import fits
@@ -18,10 +19,14 @@ TYPES = ("string", "number", "comma_delimited_list", "json", "boolean")
 PARTS = frozenset(
     {"type", "default", "description", "label", "hidden", "constraints", "immutable", "tags"}
 )
-CONSTRAINTS = frozenset(
-    {"allowed_values", "allowed_pattern", "range", "length", "modulo"}
-    | {"custom_constraint", "description"}
-)
+CONSTRAINTS = {  # with the types that may have them
+    "allowed_values": ("string", "number", "comma_delimited_list", "boolean"),
+    "allowed_pattern": ("string",),
+    "range": ("number",),
+    "length": ("string", "comma_delimited_list", "json"),
+    "modulo": ("number",),
+    **dict.fromkeys(("custom_constraint", "description"), TYPES),
+}
 PSEUDO = ("OS::stack_name", "OS::stack_id", "OS::project_id")
 TRUE, FALSE = ("t", "true", "on", "y", "yes", "1"), ("f", "false", "off", "n", "no", "0")
 
@@ -37,13 +42,44 @@ def checked(template: Template) -> None:
             if part not in PARTS:
                 text = f'"{part}" is not a part of a parameter{nearest(part, PARTS)}'
                 raise TemplateFault(text, place, kind="InvalidSchemaError")
+        for part in ("constraints", "tags"):
+            if not isinstance(schema.get(part) or [], list):
+                raise TemplateFault(f"{part} must be a list", place, kind="InvalidSchemaError")
         for constraint in schema.get("constraints") or ():
-            for part in section(constraint, place):
-                if part not in CONSTRAINTS:
-                    text = f'"{part}" is no constraint{nearest(part, CONSTRAINTS)}'
-                    raise TemplateFault(text, place, kind="InvalidSchemaError")
+            if not section(constraint, place).keys() - {"description"}:
+                raise TemplateFault("No constraint expressed", place, kind="InvalidSchemaError")
+            for part, given in constraint.items():
+                if why := _against(template, kind, part, given, place):
+                    raise TemplateFault(why, place, kind="InvalidSchemaError")
         if schema.get("default") is not None:
             converted(schema, schema["default"], f"{place}.default")
+
+
+def _against(template: Template, kind: str, part: str, given: Any, place: str) -> str:
+    """What is wrong in a part of a constraint, whatever the value is; empty when nothing is. Raises TemplateFault."""
+    if part not in CONSTRAINTS:
+        return f'"{part}" is no constraint{nearest(part, CONSTRAINTS)}'
+    is_of_items = (kind, part) == ("comma_delimited_list", "allowed_pattern")  # Amazon has that
+    if kind not in CONSTRAINTS[part] and not (is_of_items and template.version == VERSIONS[AMAZON]):
+        return f"{part} is no constraint of a {kind}"
+    match part:
+        case "allowed_values" if not isinstance(given, list):
+            return "allowed_values must be a list"
+        case "allowed_pattern" if not isinstance(given, str):
+            return "allowed_pattern must be a text"
+        case "range" | "length":
+            found = [one for one in ends(section(given, place), place) if one is not None]
+            if not found or section(given, place).keys() - {"min", "max"}:
+                return f"a {part} has a min, a max or both, and nothing else"
+            if part == "length" and any(one % 1 for one in found):
+                return "a length is a whole number"
+        case "modulo":
+            step, offset = map(section(given, place).get, ("step", "offset"))
+            if not (isinstance(step, int) and isinstance(offset, int) and len(given) == 2):
+                return "a modulo has a step and an offset, both whole numbers, and nothing else"
+            if not step or offset % step != offset:
+                return "the offset must be from 0 to before the step"
+    return ""
 
 
 def values(
@@ -134,42 +170,38 @@ def _typed(kind: str, value: Any, place: str) -> Any:
     return value
 
 
-def _ends(span: Mapping[str, Any], place: str) -> list[Any]:
+def ends(span: Mapping[str, Any], place: str) -> list[Any]:
     """The least and the most, as numbers; None for one that is not said."""
-    ends = span.get("min"), span.get("max")
-    return [one if one is None else _typed("number", one, place) for one in ends]
+    both = span.get("min"), span.get("max")
+    return [one if one is None else _typed("number", one, place) for one in both]
 
 
 def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, place: str) -> None:
     """Raise TemplateFault when a value does not keep one constraint; a `custom_constraint` is for `stackd.constraints`."""
     told = constraint.get("description")
-    several = value if isinstance(value, list) and "allowed_values" in constraint else [value]
+    several = value if isinstance(value, list) else [value]
 
     def refuse(why: str) -> TemplateFault:
         return TemplateFault(str(told or why), place)
 
     if (allowed := constraint.get("allowed_values")) is not None:
-        own = "string" if kind in {"comma_delimited_list", "json"} else kind
+        own = "string" if kind == "comma_delimited_list" else kind
         words = {str(_typed(own, one, place)) for one in allowed}
         for one in several:
             if str(one) not in words and one not in allowed:
                 raise refuse(f'"{one}" is not an allowed value {allowed}')
     pattern = constraint.get("allowed_pattern")
-    if pattern is not None and not fits(str(pattern), str(value), place):
+    if pattern is not None and not all(fits(pattern, one, place) for one in several):
         raise refuse(f'"{value}" does not match pattern "{pattern}"')
     if (span := constraint.get("range")) is not None:
-        if kind != "number":
-            raise TemplateFault(f"a range is no constraint of a {kind}", place)
-        low, high = _ends(span, place)
+        low, high = ends(span, place)
         if (low is not None and value < low) or (high is not None and value > high):
             raise refuse(f"{value} is out of range (min: {low}, max: {high})")
     if (span := constraint.get("length")) is not None:
-        low, high = _ends(span, place)
+        low, high = ends(span, place)
         if len(value) < (low or 0) or (high is not None and len(value) > high):
             raise refuse(f"length ({len(value)}) is out of range (min: {low}, max: {high})")
-    if (modulo := constraint.get("modulo")) is not None and value % modulo["step"] != modulo.get(
-        "offset", 0
-    ):
+    if (modulo := constraint.get("modulo")) and value % modulo["step"] != modulo["offset"]:
         raise refuse(
-            f"{value} is not a multiple of {modulo['step']} with an offset of {modulo.get('offset', 0)}"
+            f"{value} is not a multiple of {modulo['step']} with an offset of {modulo['offset']}"
         )

@@ -195,11 +195,12 @@ def parsed(raw: Mapping[str, Any]) -> Template:
         for name, one in section(raw.get("resources"), "resources").items()
     }
     check_needs(resources)
+    parameters = _parameters(section(raw.get("parameters"), "parameters"))
     return Template(
         version,
         str(raw.get("description") or ""),
-        _parameters(section(raw.get("parameters"), "parameters")),
-        list(raw.get("parameter_groups") or []),
+        parameters,
+        _groups(raw.get("parameter_groups") or [], parameters),
         conditions,
         resources,
         {
@@ -211,6 +212,25 @@ def parsed(raw: Mapping[str, Any]) -> Template:
 
 def _parameters(raw: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
     return {name: section(one, f"parameters.{name}") for name, one in raw.items()}
+
+
+def _groups(raw: Any, parameters: Collection[str]) -> list[dict[str, Any]]:
+    """Groups of parameters, of which none is in two. Raises TemplateFault."""
+    place, left = "parameter_groups", set(parameters)
+    if not isinstance(raw, list):
+        raise TemplateFault("it must be a list", place)
+    for group in raw:
+        names = section(group, place).get("parameters")
+        if not isinstance(names, list) or not all(isinstance(one, str) for one in names):
+            raise TemplateFault("each group needs a list of the names of its parameters", place)
+        for name in names:
+            if name not in parameters:
+                text = f'there is no parameter "{name}"{nearest(name, parameters)}'
+                raise TemplateFault(text, place)
+            if name not in left:
+                raise TemplateFault(f'the parameter "{name}" may be in one group only', place)
+            left.remove(name)
+    return raw
 
 
 def _definition(name: str, value: Any, version: str) -> Definition:

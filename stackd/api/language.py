@@ -27,6 +27,7 @@ from stackd.kinds.kind import IN_PLACE, NOT_BUILT, Kind, Property, Task
 from stackd.kinds.table import KINDS
 from stackd.languages import dialect_of, parsed
 from stackd.outline import NOBODY, Room, within
+from stackd.parameters import ends
 from stackd.pattern import fits
 from stackd.rights import givers
 from stackd.service import Service
@@ -347,8 +348,8 @@ def _described(template: Template, given: Mapping[str, Any]) -> dict[str, Any]:
     for name, schema in template.parameters.items():
         told = {
             "Type": PARAMETER_TYPES[schema["type"]],
-            "Label": schema.get("label", name),
-            "Description": schema.get("description", ""),
+            "Label": schema.get("label") or name,
+            "Description": schema.get("description") or "",
             "NoEcho": "true" if schema.get("hidden") else "false",
         }
         if schema.get("default") is not None:
@@ -375,9 +376,9 @@ def _constraint(one: Mapping[str, Any]) -> dict[str, Any]:
         if name in one:
             found[ours] = one[name]
     for kind, suffix in (("range", "Value"), ("length", "Length")):
-        for end in ("min", "max"):
-            if (one.get(kind) or {}).get(end) is not None:
-                found[f"{end.title()}{suffix}"] = one[kind][end]
+        for end, number in zip(("Min", "Max"), ends(one.get(kind, {}), kind), strict=True):
+            if number is not None:
+                found[f"{end}{suffix}"] = number
     return found | {str(part).title(): value for part, value in (one.get("modulo") or {}).items()}
 
 

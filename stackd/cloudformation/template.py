@@ -129,7 +129,7 @@ def _constraints(raw: Mapping[str, Any], place: str) -> list[dict[str, Any]]:
 
 def _number(value: Any, place: str) -> float:
     try:
-        return int(value)
+        return int(str(value))  # of a text, so that no fraction is cut off
     except (TypeError, ValueError):
         pass
     try:

@@ -57,7 +57,7 @@ def test_a_validation_tells_parameters_and_what_they_have(site: StackSite) -> No
     size = {"get_param": "size"}
     template = outer(nested={"type": "inner.yaml", "properties": {"word": size}})
     template["parameter_groups"] = [{"label": "all", "parameters": ["size"]}]
-    template["parameters"]["size"]["constraints"] = [{"range": {"min": 1}}]
+    template["parameters"]["size"] |= {"label": None, "constraints": [{"range": {"min": "1"}}]}
     files = {"inner.yaml": inner(type="last.yaml"), "last.yaml": inner()}
     body = {"template": template, "files": files, "environment": {"parameters": {"size": 7}}}
     told = site.stack("POST", "/validate?show_nested=True", body).body

@@ -9,8 +9,10 @@ from typing import Any
 import pytest
 
 from stackd.fault import TemplateFault
+from stackd.languages import parsed
 from stackd.parameters import checked, converted
-from stackd.template import parsed
+
+HOT = {"heat_template_version": "2018-08-31"}
 
 
 @pytest.mark.parametrize(
@@ -109,3 +111,67 @@ def test_numbers_have_an_end(given: str) -> None:
     """No JSON can keep others."""
     with pytest.raises(TemplateFault):
         converted({"type": "number"}, given, "p")
+
+
+def declared(kind: str, constraint: Any) -> dict[str, Any]:
+    """A template with a parameter that has no value."""
+    return {**HOT, "parameters": {"p": {"type": kind, "constraints": [constraint]}}}
+
+
+@pytest.mark.parametrize(
+    ("kind", "constraint"),
+    [
+        ("string", {"description": "of nothing"}),
+        ("string", {"range": {"min": 1}}),
+        ("string", {"modulo": {"step": 2, "offset": 1}}),
+        ("number", {"length": {"min": 1}}),
+        ("number", {"allowed_pattern": "1+"}),
+        ("comma_delimited_list", {"allowed_pattern": "a+"}),
+        ("json", {"allowed_values": ["a"]}),
+        ("string", {"allowed_values": "abc"}),
+        ("string", {"allowed_pattern": 5}),
+        ("string", {"length": {}}),
+        ("string", {"length": {"min": 1, "most": 3}}),
+        ("string", {"length": {"min": 1.5}}),
+        ("number", {"range": {"min": "few"}}),
+        ("number", {"modulo": {"step": 2}}),
+        ("number", {"modulo": {"step": 0, "offset": 0}}),
+        ("number", {"modulo": {"step": 2, "offset": 2}}),
+        ("number", {"modulo": {"step": 2, "offset": -1}}),
+    ],
+)
+def test_a_constraint_without_sense_is_refused_before_any_value(kind: str, constraint: Any) -> None:
+    with pytest.raises(TemplateFault, match=r"parameters\.p"):
+        checked(parsed(declared(kind, constraint)))
+
+
+@pytest.mark.parametrize(
+    "groups",
+    [
+        {"parameters": ["p"]},
+        ["p"],
+        [{"label": "empty"}],
+        [{"parameters": "p"}],
+        [{"parameters": ["q"]}],
+        [{"parameters": ["p"]}, {"parameters": ["p"]}],
+    ],
+)
+def test_groups_name_parameters_and_each_once(groups: Any) -> None:
+    with pytest.raises(TemplateFault, match="parameter_groups"):
+        parsed({**HOT, "parameters": {"p": {"type": "string"}}, "parameter_groups": groups})
+
+
+@pytest.mark.parametrize(
+    ("schema", "good", "bad"),
+    [
+        ({"Type": "Number", "MinValue": 0.5}, 0.5, 0.25),
+        ({"Type": "CommaDelimitedList", "AllowedPattern": "[a-z]+"}, "ab, c", "ab, 1"),
+    ],
+)
+def test_amazons_limits_keep_fractions_and_hold_for_items(schema: Any, good: Any, bad: Any) -> None:
+    raw = {"Parameters": {"P": schema}, "Resources": {"One": {"Type": "OS::Heat::None"}}}
+    template = parsed(raw)
+    checked(template)
+    converted(template.parameters["P"], good, "P")
+    with pytest.raises(TemplateFault):
+        converted(template.parameters["P"], bad, "P")
