@@ -89,6 +89,21 @@ async def remove(db: Connection, service: Service, stack: Row, row: Row) -> None
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 
+async def outdate(db: Connection, stack: Row, row: Row) -> None:
+    """What has been made of a snapshot before was written to since: its properties must not say that it is what a restoration asks for."""
+    sources = {held["id"]: held["property"] for _, held in _held(row["data"]["resources"])}
+    table = stacks.RESOURCES
+    inside = table.c.stack_id.in_(stacks.tree(stack["id"]))
+    for one in await rows.rows(db, sa.select(*table.c["id", "properties"]).where(inside)):
+        given = one["properties"]
+        if since := {
+            name: f"{given[name]}, changed since"
+            for name in set(sources.values())
+            if isinstance(given.get(name), str) and sources.get(given[name]) == name
+        }:
+            await rows.update(db, table, one["id"], {"properties": given | since})
+
+
 def _held(resources: Row) -> Iterator[tuple[str, Row]]:
     """All that was made of these and of those within them, with the name of whose it is."""
     for name, one in resources.items():

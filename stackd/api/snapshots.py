@@ -114,6 +114,7 @@ class Snapshots:
             stack, _ = await self._one(db, call)
             check_rest(stack)
             await take_over(self._service, db, call, stack)
+            await snapshots.outdate(db, stack, row)
             former = {"wanted": wanted, "former": stack["wanted"]}
             await self._begin(db, stack, stacks.RESTORE, **former)
         return Answer(None)

@@ -181,6 +181,20 @@ def test_all_within_is_what_it_was(site: StackSite, has_gone: bool) -> None:
     assert site.call("GET", f"/images/{image}", prefix="/image/v2").status == 404
 
 
+def test_a_snapshot_is_restored_each_time(site: StackSite) -> None:
+    """Guests have written to their disks in between."""
+    group = resource("OS::Heat::ResourceGroup", count=1, resource_def=DISK)
+    site.make(template_of(group=group, disk=DISK, server=SERVER))
+    first, disks = _taken(site, "first"), _disks(site)
+    server = site.resources()["server"]["physical_resource_id"]
+    for count in (1, 2):
+        _restore(site, first)
+        assert _sources(site) == sorted(_backups(site))
+        assert disks.isdisjoint(disks := _disks(site))
+        done = site.call("GET", f"/servers/{server}/os-instance-actions").body["instanceActions"]
+        assert [one["action"] for one in done].count("rebuild") == count
+
+
 def test_a_group_has_the_members_that_it_had(site: StackSite) -> None:
     """Whatever its policies did since; one that leaves afterwards and comes again needs no backup."""
     group = resource("OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=DISK)
