@@ -13,12 +13,12 @@ import msgspec
 
 from core.errors import Refused
 from core.rows import Row
-from stackd import stacks
+from stackd import parameters, stacks
 from stackd.expressions import Expressions
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN, has_unknown, weight
 from stackd.kinds.kind import Task
-from stackd.kinds.nested import File, Nested, ResourceGroup
+from stackd.kinds.nested import File, Nested
 from stackd.kinds.table import check, kind_of, properties_of
 from stackd.languages import parsed
 from stackd.outline import NOBODY
@@ -30,8 +30,6 @@ STACKS_MAX = 200  # that one request looks into
 CHARS_MAX = 1 << 20  # of their templates, and of what their functions make
 READ_CHARS_MAX = 64 << 20  # of their files and environments, which each reads anew
 EXPRESSIONS_S = 1.0  # for those of all of them
-# Heat's validation lets a template be given other parameters than it has
-GIVEN = frozenset({"UnknownUserParameter", "UserParameterMissing"})
 CONDITIONS = ("conditions", "Conditions", "condition")
 IFS = ("if", "Fn::If")
 
@@ -39,7 +37,11 @@ IFS = ("if", "Fn::If")
 def check_all(
     service: Service, stack: Row, design: Design, borne: Collection[str] = ()
 ) -> dict[str, str]:
-    """The same as `kinds.table.check`, with all that is within. Raises TemplateFault."""
+    """The same as `kinds.table.check`, with all that is within. Raises TemplateFault.
+
+    A validation, which is who bears anything, ends as Heat's does: that reads the templates which this one names, and looks no further. What
+    is wrong beyond is told.
+    """
     return _Judge(service, stack, borne).faults(stack, design, 0)
 
 
@@ -52,9 +54,7 @@ class _Judge:
         self._resources_left, self._chars_left = RESOURCES_MAX, CHARS_MAX
         self._evaluate = Expressions(EXPRESSIONS_S)
 
-    def faults(
-        self, stack: Row, design: Design, depth: int, *, is_group: bool = False
-    ) -> dict[str, str]:
+    def faults(self, stack: Row, design: Design, depth: int) -> dict[str, str]:
         """Those that are borne, by the names of resources. Raises TemplateFault for others."""
         found = check(design, self._borne)
         self._chars_left -= design.made_chars if depth else 0
@@ -67,15 +67,17 @@ class _Judge:
             assert isinstance(kind, Nested), "external_id is refused for it"
             row: Row = {"id": NOBODY, "name": name, "kind": target, "physical_id": None, "data": {}}
             place = f"resources.{name}<{target if isinstance(kind, File) else 'nested_stack'}>"
+            task, is_told = Task(self._service, stack, row, properties), False
             try:
-                task = Task(self._service, stack, row, properties)
+                if self._borne and not depth and isinstance(kind, File):
+                    _check_names(kind, task)
+                is_told = bool(self._borne)
                 if told := self._look_into(kind, task, depth + 1):
                     found[name] = _at(place, next(iter(told.values())))
             except Refused as error:
                 if self._evaluate.is_spent:  # each has its own time when it is made
                     continue
-                is_given = self._borne and error.code in GIVEN and not is_group
-                if error.code not in self._borne and not (is_given and isinstance(kind, File)):
+                if not is_told:
                     raise TemplateFault(_at(place, error.message), kind=error.code) from None
                 found[name] = _at(place, error.message)
         return found
@@ -108,7 +110,14 @@ class _Judge:
         facts = {**stacks.facts_of(inner), LATER: UNKNOWN}
         design = Design(wanted, facts, evaluate=self._evaluate, unknown=later)
         self._resources_left -= len(design.template.resources)
-        return self.faults(inner, design, depth, is_group=isinstance(kind, ResourceGroup))
+        return self.faults(inner, design, depth)
+
+
+def _check_names(kind: File, task: Task) -> None:
+    """Raise TemplateFault unless the file is a template with parameters of the names that it is given."""
+    wanted = kind.wanted(task)
+    template = parsed(wanted.template)
+    parameters.values(template, wanted.environment.parameters, {}, unknown=template.parameters)
 
 
 def _asking_later(value: Any) -> Any:

@@ -51,7 +51,7 @@ def checked(template: Template) -> None:
             for part, given in constraint.items():
                 if why := _against(template, kind, part, given, place):
                     raise TemplateFault(why, place, kind="InvalidSchemaError")
-        if schema.get("default") is not None:
+        if not is_missing(schema, schema.get("default")):
             converted(schema, schema["default"], f"{place}.default")
 
 
@@ -82,6 +82,11 @@ def _against(template: Template, kind: str, part: str, given: Any, place: str) -
     return ""
 
 
+def is_missing(schema: Mapping[str, Any], value: Any) -> bool:
+    """Whether a parameter with this value has none; some templates give a number the default "" to say so."""
+    return value is None or (schema.get("type"), value, schema.get("default")) == ("number", "", "")
+
+
 def values(
     template: Template,
     given: Mapping[str, Any],
@@ -102,7 +107,7 @@ def values(
             found[name] = UNKNOWN
             continue
         value = given.get(name, defaults.get(name, schema.get("default")))
-        if value is None:
+        if is_missing(schema, value):
             raise TemplateFault(
                 f"The Parameter ({name}) was not provided.", kind="UserParameterMissing"
             )

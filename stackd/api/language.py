@@ -27,7 +27,7 @@ from stackd.kinds.kind import IN_PLACE, NOT_BUILT, Kind, Property, Task
 from stackd.kinds.table import KINDS
 from stackd.languages import dialect_of, parsed
 from stackd.outline import NOBODY, Room, within
-from stackd.parameters import ends
+from stackd.parameters import ends, is_missing
 from stackd.pattern import fits
 from stackd.rights import givers
 from stackd.service import Service
@@ -116,7 +116,7 @@ class Language:
             unknown = [
                 name
                 for name, one in template.parameters.items()
-                if given.get(name, one.get("default")) is None
+                if is_missing(one, given.get(name, one.get("default")))
             ]
             facts_row = {
                 "name": "validated",

@@ -67,11 +67,32 @@ def body(it: Any) -> dict[str, Any]:
 )
 def test_it_is_refused_with_its_place(site: StackSite, it: Any, words: str) -> None:
     site.make(template_of())
-    asked = [("POST", path) for path in ("/validate", "/stacks/preview", "/stacks")]
+    asked = [("POST", path) for path in ("/stacks/preview", "/stacks")]
     for method, path in (*asked, ("PUT", site.path()), ("PUT", f"{site.path()}/preview")):
         reply = site.stack(method, path, {"stack_name": "two", **body(it)})
         assert reply.status == 400, (path, reply)
         assert words in reply.body["explanation"]
+    judged = site.stack("POST", "/validate", body(it)).body
+    if it["type"] == "no.yaml":
+        assert words in judged["explanation"]
+    else:  # Heat's validation does not look so far
+        assert words in judged["Warnings"][0]
+
+
+@pytest.mark.parametrize(
+    ("it", "text", "words"),
+    [
+        (resource("a.yaml", m=1), FILES["n.yaml"], "The Parameter (m) was not defined"),
+        (resource("a.yaml"), "a: b", "heat_template_version is missing"),
+        (resource("a.yaml"), "{{", "neither YAML nor JSON"),
+    ],
+)
+def test_a_validation_reads_the_templates_that_are_named(
+    site: StackSite, it: Any, text: str, words: str
+) -> None:
+    reply = site.stack("POST", "/validate", {**body(it), "files": {"a.yaml": text}})
+    assert reply.status == 400
+    assert words in reply.body["explanation"]
 
 
 @pytest.mark.parametrize(

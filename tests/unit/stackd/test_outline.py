@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from tests.compute_site import PROJECTS
-from tests.stack_site import StackSite, for_test
+from tests.stack_site import StackSite, for_test, template_of
 
 VERSION = "2018-08-31"
 
@@ -95,8 +95,9 @@ def test_an_example_of_a_type_is_in_amazons_language_unless_asked_otherwise(
 
 
 def test_a_validation_looks_into_templates_that_are_given_too_much(site: StackSite) -> None:
-    """They are told; what they do not know is refused when they are made."""
-    template = outer(more={"type": "in.yaml", "properties": {"word": "y", "unknown": "z"}})
-    asked = {"template": template, "files": {"in.yaml": inner()}}
+    """By a template within, as Heat's does. What they do not know is refused by a creation."""
+    middle = template_of(more={"type": "in.yaml", "properties": {"word": "y", "unknown": "z"}})
+    files = {"middle.yaml": json.dumps(middle), "in.yaml": inner()}
+    asked = {"template": template_of(middle={"type": "middle.yaml"}), "files": files}
     shown = site.stack("POST", "/validate?show_nested=1", asked).body["NestedParameters"]
-    assert shown["more"]["Parameters"]["word"]["Value"] == "y"
+    assert shown["middle"]["NestedParameters"]["more"]["Parameters"]["word"]["Value"] == "y"

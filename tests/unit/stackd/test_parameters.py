@@ -8,9 +8,11 @@ from typing import Any
 
 import pytest
 
+from stackd.environment import Environment
 from stackd.fault import TemplateFault
 from stackd.languages import parsed
 from stackd.parameters import checked, converted
+from stackd.wanted import Design, Wanted
 
 HOT = {"heat_template_version": "2018-08-31"}
 
@@ -175,3 +177,11 @@ def test_amazons_limits_keep_fractions_and_hold_for_items(schema: Any, good: Any
     converted(template.parameters["P"], good, "P")
     with pytest.raises(TemplateFault):
         converted(template.parameters["P"], bad, "P")
+
+
+def test_an_empty_default_of_a_number_is_no_value() -> None:
+    """As in Heat: the template is valid, and a stack of it needs one."""
+    raw = {**HOT, "parameters": {"n": {"type": "number", "default": ""}}}
+    assert Design(Wanted(raw, Environment({"n": 1})), {}).parameters == {"n": 1}
+    with pytest.raises(TemplateFault, match="was not provided"):
+        Design(Wanted(raw), {})
