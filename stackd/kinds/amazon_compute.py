@@ -12,7 +12,7 @@ from stackd import guest_text
 from stackd.fault import TemplateFault
 from stackd.kinds import volume
 from stackd.kinds.amazon import TAGS, Translated, made, named, parts, tags_of
-from stackd.kinds.amazon_network import SUBNET, network_of, outer_network
+from stackd.kinds.amazon_network import SUBNET, default_network, network_of, outer_network
 from stackd.kinds.kind import IN_PLACE, Kind, Property, Task, not_built
 from stackd.kinds.network import BASE as NETWORKS
 from stackd.kinds.network import group
@@ -116,8 +116,11 @@ class Instance(Kind):
         task.data |= {"ports": [], "addresses": []}
         if interfaces := _interfaces(given):
             server["networks"] = [await self._interface(task, one) for one in interfaces]
-        elif groups := given["SecurityGroupIds"] or given["SecurityGroups"]:
-            server["security_groups"] = [{"name": one} for one in groups]
+        else:
+            if network := await default_network(task):
+                server["networks"] = [{"uuid": network}]
+            if groups := given["SecurityGroupIds"] or given["SecurityGroups"]:
+                server["security_groups"] = [{"name": one} for one in groups]
         if disks := _disks(given, image):
             server["block_device_mapping_v2"] = disks
         request = {"server": server}

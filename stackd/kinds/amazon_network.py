@@ -11,8 +11,12 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 from urllib.parse import quote
 
+import sqlalchemy as sa
+
+from core import rows
 from core.errors import NotFound, Refused
 from core.rows import Row
+from stackd import stacks
 from stackd.fault import TemplateFault
 from stackd.kinds import network
 from stackd.kinds.amazon import TAGS, Translated, made, named, parts
@@ -21,6 +25,7 @@ from stackd.kinds.network import BASE
 
 VPC, TABLE, GATEWAY = "AWS::EC2::VPC", "AWS::EC2::RouteTable", "AWS::EC2::InternetGateway"
 SUBNET = "AWS::EC2::Subnet"
+NETWORKS = (VPC, "OS::Neutron::Net", "OS::Neutron::ProviderNet")
 
 
 class Vpc(Kind):
@@ -175,6 +180,21 @@ async def outer_network(task: Task) -> str:
     if not found:
         raise Refused("NoOuterNetwork", "the cloud has no external network")
     return str(found[0]["id"])
+
+
+async def default_network(task: Task) -> str | None:
+    """What stands for Amazon's default VPC: the one network for the project's servers that no stack has made, if there is just one."""
+    found = {}
+    for whose in (f"project_id={task.stack['project_id']}", "shared=true"):
+        asked = f"{BASE}/networks?{whose}&router:external=false&admin_state_up=true"
+        found |= {one["id"]: one for one in (await task.ask("GET", asked))["networks"]}
+    held, home = stacks.RESOURCES.c, stacks.TABLE.c
+    mine = sa.select(home.id).where(home.project_id == task.stack["project_id"])
+    statement = sa.select(held.physical_id).where(held.stack_id.in_(mine), held.kind.in_(NETWORKS))
+    async with task.service.database.read() as db:
+        of_stacks = {row["physical_id"] for row in await rows.rows(db, statement)}
+    others = [name for name, one in found.items() if one["subnets"] and name not in of_stacks]
+    return others[0] if len(others) == 1 else None
 
 
 class RouteTable(Kind):

@@ -175,3 +175,14 @@ def test_each_update_waits_for_its_guests(site: StackSite) -> None:
     assert "/signal/" in before
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
     assert site.told()["where"] != before
+
+
+def test_an_instance_without_a_subnet_is_not_on_the_network_of_a_stack(site: StackSite) -> None:
+    """As in Amazon's default VPC: the Compute API alone would not know which of the two to take."""
+    subnet = resource("OS::Neutron::Subnet", network={"get_resource": "net"}, cidr="10.9.0.0/24")
+    server = resource("AWS::EC2::Instance", ImageId=IMAGE, InstanceType="f1")
+    server["depends_on"] = "subnet"
+    shown = site.make(template_of(net=resource("OS::Neutron::Net"), subnet=subnet, server=server))
+    assert shown["stack_status"] == "CREATE_COMPLETE", shown["stack_status_reason"]
+    made = site.show(site.resources()["server"]["physical_resource_id"])
+    assert list(made["addresses"]) == ["private"]
