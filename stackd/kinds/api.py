@@ -31,11 +31,12 @@ class ApiKind(Kind):
     failed: ClassVar[frozenset[str]] = frozenset()
     held: ClassVar[frozenset[str]] = frozenset()  # statuses in which it cannot be removed yet
     method: ClassVar[str] = "PUT"  # of a change
+    version: ClassVar[str] = ""  # of its API, from which all that it is made of is heeded
     told_as: ClassVar[Mapping[str, str]] = {}  # attributes that Heat calls otherwise
 
     async def ask(self, task: Task, method: str, target: str, body: Any = None) -> Any:
         """One request of its service, with the rights that it needs. See `Task.ask`."""
-        return await task.ask(method, target, body, as_admin=self.for_admins)
+        return await task.ask(method, target, body, version=self.version, as_admin=self.for_admins)
 
     async def specify(self, task: Task, path: str, specs: Mapping[str, Any]) -> None:
         """Make these the extra specs that are kept at a path, as texts, and no others."""

@@ -23,6 +23,7 @@ class Volume(ApiKind):
     """OS::Cinder::Volume."""
 
     path, singular = f"{BASE}/volumes", "volume"
+    version = "volume 3.47"  # earlier ones pass over `backup_id`, and make an empty volume
     busy = frozenset({"creating", "downloading", "extending", "restoring-backup"})
     failed = frozenset({"error", "error_extending", "error_restoring"})
     held = busy | {"attaching", "detaching", "reserved", "uploading", "backing-up", "retyping"}

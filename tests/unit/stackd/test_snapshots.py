@@ -240,3 +240,15 @@ def test_a_stack_within_has_no_snapshot_of_its_own(site: StackSite) -> None:
     inner = site.resources()["group"]["physical_resource_id"]
     assert site.stack("POST", f"/stacks/{inner}/{inner}/snapshots", {}).status == 409
     assert site.stack("GET", f"/stacks/{inner}/{inner}/snapshots").body == {"snapshots": []}
+
+
+def test_a_volume_holds_what_it_held(site: StackSite) -> None:
+    """Its bytes, not only the name of its backup."""
+    site.make(template_of(disk=DISK))
+    (disk,) = _disks(site)
+    site.volumes.write(disk, 0, b"then")
+    first = _taken(site, "first")
+    site.volumes.write(disk, 0, b"late")
+    _restore(site, first)
+    (disk,) = _disks(site)
+    assert site.volumes.read(disk, 0, 4) == b"then"
