@@ -21,6 +21,7 @@ from stackd.fault import StackFault
 from stackd.handover import HELD
 from stackd.kinds.kind import Task
 from stackd.kinds.nested import MEMBERSHIP
+from stackd.languages import dialect_of, parsed
 from stackd.service import Service
 from stackd.tables import snapshot
 
@@ -115,15 +116,18 @@ def _held(resources: Row) -> Iterator[tuple[str, Row]]:
 def wanted(row: Row, mark: str) -> dict[str, Any]:
     """What a stack is to be to be as it was: its template then, with resources made of their images and backups. Pure.
 
-    Many stacks within may be of one template, so for these that is said beside it. `mark` tells this time from others.
+    Many stacks within may be of one template, so for these that is said beside it; so it is where all properties are one function.
+    `mark` tells this time from others. Raises TemplateFault.
     """
     found: dict[str, Any] = copy.deepcopy({name: row["data"][name] for name in handover.PARTS})
-    within = {}
+    within, functions = {}, dialect_of(parsed(found["template"]).version).functions
     for name, one in row["data"]["resources"].items():
-        if held := one["resource_data"].get(HELD):
-            definition = found["template"]["resources"][name]
-            definition["properties"] = handover.made_of(held, definition.get("properties") or {})
-        elif "resources" in one:
+        held = one["resource_data"].get(HELD)
+        definition = found["template"]["resources"][name] if held else {}
+        given = definition.get("properties") or {}
+        if held and not (len(given) == 1 and given.keys() <= functions.keys()):
+            definition["properties"] = handover.made_of(held, given)
+        else:
             within[name] = one
     return {**found, "restored": _restored(within, mark)}
 

@@ -103,10 +103,10 @@ class Snapshots:
         if row["status"] != stacks.COMPLETE:
             raise StackFault(400, "RestoreNotPossible", "The snapshot is not complete.")
         admins = givers(call.identity, stack["project_id"], row["data"].get("admins", ()))
-        wanted = snapshots.wanted(row, self._service.new_id())
-        wanted |= {"admins": admins, "region": self._service.region}
-        wanted |= {name: row["data"].get(name, ()) for name in ("hiders", "secrets")}
         try:
+            wanted = await self._service.offload(snapshots.wanted, row, self._service.new_id())
+            wanted |= {"admins": admins, "region": self._service.region}
+            wanted |= {name: row["data"].get(name, ()) for name in ("hiders", "secrets")}
             await self._service.offload(checked, self._service, {**stack, "wanted": wanted})
         except TemplateFault as error:
             raise invalid(error) from None

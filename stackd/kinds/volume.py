@@ -112,7 +112,10 @@ class Volume(ApiKind):
         body = {"volume_id": task.id, "name": task.own_name(), "force": True}
         made = (await task.ask("POST", BACKUPS, {"backup": body}))["backup"]["id"]
         held = {"path": BACKUPS, "id": made, "property": "backup_id"}
-        task.data["snapshot"] = {**held, "instead_of": ["image", "snapshot_id", "source_volid"]}
+        instead_of = ["image", "imageRef", "snapshot_id", "source_volid"]
+        if (await self.seen(task))["size"] != task.properties["size"]:  # it was grown by hand
+            instead_of.append("size")
+        task.data["snapshot"] = {**held, "instead_of": instead_of}
 
     async def has_acted(self, task: Task, action: str) -> bool:
         """When the backup is there."""

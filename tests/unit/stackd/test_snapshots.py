@@ -252,3 +252,26 @@ def test_a_volume_holds_what_it_held(site: StackSite) -> None:
     _restore(site, first)
     (disk,) = _disks(site)
     assert site.volumes.read(disk, 0, 4) == b"then"
+
+
+@pytest.mark.parametrize(
+    "given", [{"size": 1, "imageRef": IMAGE}, {"if": [True, {"size": 1, "image": IMAGE}, {}]}]
+)
+def test_a_server_boots_from_its_volume_again(site: StackSite, given: Any) -> None:
+    """However the template says what that is made of."""
+    disks = [{"volume_id": {"get_resource": "disk"}}]
+    server = resource(
+        SERVER["type"], flavor="f1", networks=[{"network": NETWORK}], block_device_mapping_v2=disks
+    )
+    site.make(template_of(server=server, disk=DISK | {"properties": given}))
+    _restore(site, _taken(site, "first"))
+    assert _sources(site) == _backups(site)
+
+
+def test_a_volume_that_was_grown_by_hand_comes_back(site: StackSite) -> None:
+    site.make(template_of(disk=DISK))
+    path, body = f"/volumes/{_disks(site).pop()}/action", {"os-extend": {"new_size": 2}}
+    assert site.call("POST", path, body, prefix="/volume/v3").status == 202
+    site.settle()
+    _restore(site, _taken(site, "first"))
+    assert site.resources()["disk"]["attributes"]["size"] == 2
