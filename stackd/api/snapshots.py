@@ -93,6 +93,8 @@ class Snapshots:
             stack, row = await self._one(db, call)
             if row["status"] == stacks.IN_PROGRESS:
                 raise StackFault(409, "ActionInProgress", "The snapshot is still being taken.")
+            if (stack["action"], stack["status"]) == (stacks.RESTORE, stacks.IN_PROGRESS):
+                check_rest(stack)  # it may be the one that the stack is being made of
             await snapshots.remove(db, self._service, stack, row)
 
     async def restore(self, call: Call) -> Answer:

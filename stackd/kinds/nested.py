@@ -412,6 +412,8 @@ class ResourceGroup(Nested):
             return
         if recalled := task.data.get("recalled"):
             there = {row["name"] for row in await self.held(task)}
+            # a restoration that has failed has not come to all
+            there.update((await self.inner(task))["wanted"]["template"]["resources"])
             task.data["recalled"] = sorted(there.intersection(recalled))
         if policies := task.properties.get("removal_policies"):
             asked = {str(one) for policy in policies for one in policy.get("resource_list") or ()}

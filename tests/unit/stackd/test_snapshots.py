@@ -11,6 +11,7 @@ from core import rows
 from stackd.stacks import RESOURCES
 from tests.compute_site import IMAGE, NETWORK, PROJECTS
 from tests.stack_site import StackSite, for_test, resource, slow, template_of
+from tests.unit.stackd.test_neighbours import Away
 
 
 def test_a_stack_is_what_it_was(site: StackSite) -> None:
@@ -275,3 +276,27 @@ def test_a_volume_that_was_grown_by_hand_comes_back(site: StackSite) -> None:
     site.settle()
     _restore(site, _taken(site, "first"))
     assert site.resources()["disk"]["attributes"]["size"] == 2
+
+
+def test_an_update_goes_on_with_a_restoration_that_has_failed(site: StackSite) -> None:
+    """A member whose turn had not come is made of its backup, too."""
+    group = resource("OS::Heat::ResourceGroup", count=2, resource_def=DISK)
+    site.make(template_of(group=group | {"update_policy": {"batch_create": {}}}))
+    first = _taken(site, "first")
+    site.change(template_of())
+    site.service.apps.add(Away("/volume", 400))  # type: ignore[arg-type]
+    site.stack("POST", f"{site.path()}/snapshots/{first}/restore")
+    status = site.made()["stack_status"]
+    site.service.apps.add(site.apps["/volume"])
+    assert status == "RESTORE_FAILED"
+    assert site.stack("PATCH", site.path(), {}).status == 202
+    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
+    assert _sources(site) == sorted(_backups(site))
+
+
+def test_a_snapshot_stays_while_it_is_restored(site: StackSite) -> None:
+    site.make(template_of(disk=DISK))
+    path = f"{site.path()}/snapshots/{_taken(site, 'first')}"
+    assert site.stack("POST", f"{path}/restore").status == 202
+    assert site.stack("DELETE", path).status == 409
+    assert site.made()["stack_status"] == "RESTORE_COMPLETE"
