@@ -58,10 +58,16 @@ class Round(Look):
         status, reason = COMPLETE, f"Stack {action} completed successfully"
         if failed:
             status, reason = FAILED, failure(action, failed[0], failed[0]["reason"])
+        elif waiting:  # they were never asked
+            status, reason = FAILED, f"{action.title()} timed out"
+        await self._conclude(status, reason)
+
+    async def _conclude(self, status: str, reason: str, **columns: Any) -> None:
+        """A snapshot ends with its stack's action, however that does."""
         async with self.writing() as db:
-            if action == SNAPSHOT:
+            if self._stack["action"] == SNAPSHOT:
                 await snapshots.end(db, self._service, self._stack, status, reason)
-            await self._conclude(status, reason)
+            await super()._conclude(status, reason, **columns)
 
     async def _begin(self, row: Row) -> None:
         columns: Row = {"action": self._stack["action"], "status": IN_PROGRESS}

@@ -300,3 +300,25 @@ def test_a_snapshot_stays_while_it_is_restored(site: StackSite) -> None:
     assert site.stack("POST", f"{path}/restore").status == 202
     assert site.stack("DELETE", path).status == 409
     assert site.made()["stack_status"] == "RESTORE_COMPLETE"
+
+
+def test_a_snapshot_for_which_a_service_never_answered_has_failed(site: StackSite) -> None:
+    site.make(template_of(disk=DISK), timeout_mins=5)
+    site.service.apps.add(Away("/volume", 503))  # type: ignore[arg-type]
+    try:
+        _taken(site, "first", "FAILED")
+    finally:
+        site.service.apps.add(site.apps["/volume"])
+
+
+def test_a_snapshot_ends_when_who_keeps_its_stack_has_left(site: StackSite) -> None:
+    """With the backups that it has made."""
+    site.make(template_of(disk=DISK, last=slow(50, action="snapshot")))
+    made = site.stack("POST", f"{site.path()}/snapshots", {}).body["id"]
+    site.look()
+    site.left.add(site.row()["user_id"])
+    assert site.made()["stack_status"] == "SNAPSHOT_FAILED"
+    site.left.clear()
+    assert site.stack("DELETE", f"{site.path()}/snapshots/{made}").status == 204
+    site.settle()
+    assert _backups(site) == []
