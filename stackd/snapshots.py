@@ -40,7 +40,7 @@ async def of_stack(db: Connection, stack_id: str) -> list[Row]:
 async def all_in(db: Connection, stack_id: str) -> list[Row]:
     """Of the resources of a stack and of all within it: what a snapshot asks about."""
     held = stacks.RESOURCES.c
-    statement = sa.select(*held["id", "name", "kind", "data"])
+    statement = sa.select(*held["id", "name", "kind", "data", "properties"])
     return await rows.rows(db, statement.where(held.stack_id.in_(stacks.tree(stack_id))))
 
 

@@ -18,6 +18,7 @@ from stackd.api.view import masked
 from stackd.cloudformation.template import is_amazon
 from stackd.configs import time_text
 from stackd.fault import StackFault, TemplateFault, invalid
+from stackd.kinds.server import makes_volumes
 from stackd.rights import givers, is_closed
 from stackd.service import Service
 
@@ -130,6 +131,8 @@ async def _check_kept(db: Connection, stack: Row) -> None:
     for one in await snapshots.all_in(db, stack["id"]):
         if one["kind"].startswith(NOT_KEPT):
             text_ = f"Snapshots of {one['kind']} are not built: {one['name']}"
+        if one["kind"] == "OS::Nova::Server" and makes_volumes(one["properties"]):
+            text_ = f"Snapshots of volumes that are no resources are not built: {one['name']}"
     if text_:
         raise StackFault(501, "NotSupported", text_)
 

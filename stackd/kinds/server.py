@@ -530,6 +530,13 @@ class Server(ApiKind):
         }
 
 
+def makes_volumes(properties: Mapping[str, Any]) -> bool:
+    """Whether a server has volumes that are made for it, and are no resources of their own. Pure."""
+    lists = properties.get("block_device_mapping"), properties.get("block_device_mapping_v2")
+    others = ("volume_id", "swap_size", "ephemeral_size", "ephemeral_format")
+    return any(not any(map(one.get, others)) for some in lists for one in some or ())
+
+
 def _allocated(several: Sequence[Mapping[str, Any]]) -> Any:
     """The word that stands for all of a server's networks, if any does."""
     return next((one["allocate_network"] for one in several if one.get("allocate_network")), "")

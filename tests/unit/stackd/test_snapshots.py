@@ -108,6 +108,16 @@ def test_what_an_adopted_stack_is_said_to_have_made_is_not_removed(site: StackSi
         {"Resources": {"disk": {"Type": "OS::Cinder::Volume", "Properties": {"size": 1}}}},
         template_of(disk=resource("AWS::EC2::Volume", Size=1, AvailabilityZone="nova")),
         template_of(
+            server=resource(
+                "OS::Nova::Server",
+                flavor="f1",
+                networks=[{"network": NETWORK}],
+                block_device_mapping_v2=[
+                    {"image": IMAGE, "volume_size": 1, "delete_on_termination": True}
+                ],
+            )
+        ),
+        template_of(
             group=resource(
                 "OS::Heat::ResourceGroup",
                 resource_def=resource("AWS::EC2::Volume", Size=1, AvailabilityZone="nova"),
