@@ -153,7 +153,8 @@ class Server(ApiKind):
         said = [one for one in several if one is not UNKNOWN]
         if _allocated(said) and sum(bool(part) for one in said for part in one.values()) > 1:
             raise TemplateFault("allocate_network says all of its networks", f"{place}.networks")
-        if found["security_groups"] and any(one.get("port") for one in said):
+        has_groups = found["security_groups"] and found["security_groups"] is not UNKNOWN
+        if has_groups and any(one.get("port") for one in said):
             text = "Cannot define the following properties at the same time: security_groups, networks/port"
             raise TemplateFault(text, place, kind="ResourcePropertyConflict")
         return found

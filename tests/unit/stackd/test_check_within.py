@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 
 from stackd import check_within
+from tests.compute_site import IMAGE, NETWORK
 from tests.stack_site import StackSite, for_test, resource, template_of
 
 LATER = {"get_attr": ["first", "output"]}
@@ -147,3 +148,16 @@ def test_only_so_many_stacks_are_looked_into(site: StackSite) -> None:
         assert (
             site.stack("POST", "/validate", {"template": template, "files": files}).status == status
         )
+
+
+def test_groups_that_are_known_later_may_be_none(site: StackSite) -> None:
+    given: Any = {"security_groups": {"get_param": "groups"}}
+    given["networks"] = [{"port": {"get_resource": "port"}}]
+    inner = template_of(
+        port=resource("OS::Neutron::Port", network=NETWORK),
+        server=resource("OS::Nova::Server", flavor="f1", image=IMAGE, **given),
+    ) | {"parameters": {"groups": {"type": "comma_delimited_list"}}}
+    it = resource("in.yaml", groups={"get_attr": ["none", "value"]})
+    template = template_of(none=resource("OS::Heat::Value", value=[]), it=it)
+    made = site.make(template, files={"in.yaml": json.dumps(inner)})
+    assert made["stack_status"] == "CREATE_COMPLETE"
