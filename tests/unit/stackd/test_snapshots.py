@@ -255,14 +255,20 @@ def test_a_stack_within_has_no_snapshot_of_its_own(site: StackSite) -> None:
 
 def test_a_volume_holds_what_it_held(site: StackSite) -> None:
     """Its bytes, not only the name of its backup."""
+
+    async def exchange(volume_id: str, data: bytes) -> bytes:
+        disk = await site.volumes.engine.attach(volume_id, "test")
+        found = bytes(await disk.read(0, len(data)))
+        await disk.write(0, data)
+        await disk.close()
+        return found
+
     site.make(template_of(disk=DISK))
-    (disk,) = _disks(site)
-    site.volumes.write(disk, 0, b"then")
+    site.run(exchange(_disks(site).pop(), b"then"))
     first = _taken(site, "first")
-    site.volumes.write(disk, 0, b"late")
-    _restore(site, first)
-    (disk,) = _disks(site)
-    assert site.volumes.read(disk, 0, 4) == b"then"
+    for _ in range(2):
+        _restore(site, first)
+        assert site.run(exchange(_disks(site).pop(), b"late")) == b"then"
 
 
 @pytest.mark.parametrize(
