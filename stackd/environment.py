@@ -144,7 +144,7 @@ class _Merger:
             raise TemplateFault(text, kind="InvalidMergeStrategyForParam")
         old, new = (converted({"type": kind}, one, f"environment.{name}") for one in (old, new))
         if kind == "number":
-            return old + new
+            return converted({"type": kind}, str(old + new), f"environment.{name}")  # not endless
         if isinstance(old, dict) and isinstance(new, dict) and not is_deep:
             return old | {key: one for key, one in new.items() if one is not None}
         return _joined(old, new)

@@ -20,6 +20,7 @@ TEXT_BYTES_MAX = 512 * 1024
 NODES_MAX = 50_000
 RESOURCES_MAX = 1000  # of one template
 DEPTH_MAX = 60
+INTEGER_CHARS_MAX = 1000
 BEFORE_NODES = (",", "\n", "[", "{", ": ")  # at least one of them is before nearly every value
 COMPARED_CHARS_MAX, COMPARED_MAX = 80, 500
 ALIASES = {
@@ -101,6 +102,14 @@ def _function(loader: _TagLoader, tag: str, node: yaml.Node) -> dict[str, Any]:
     return {tag if tag in {"Ref", "Condition"} else f"Fn::{tag}": value}
 
 
+def _integer(loader: _Loader, node: yaml.ScalarNode) -> int:
+    """Those in base 60 take the square of their length."""
+    if len(node.value) > INTEGER_CHARS_MAX:
+        raise ValueError(f"a number has more than {INTEGER_CHARS_MAX} digits")
+    return int(loader.construct_yaml_int(node))
+
+
+_Loader.add_constructor("tag:yaml.org,2002:int", _integer)
 _TagLoader.add_multi_constructor("!", _function)
 
 _Loader.yaml_implicit_resolvers = {
@@ -119,6 +128,7 @@ def loaded(text: str, what: str = "template", *, may_be_empty: bool = False) -> 
     if sum(map(text.count, BEFORE_NODES)) > 2 * NODES_MAX:  # reading them takes longest
         raise TemplateFault(f"the {what} is too large or too deep")
     try:
+        _measure_text(text, what)
         loader = _Loader if VERSION in text else _TagLoader
         found = yaml.load(text, loader)  # noqa: S506 - both are safe ones
     except (yaml.YAMLError, ValueError, RecursionError) as error:
@@ -130,6 +140,26 @@ def loaded(text: str, what: str = "template", *, may_be_empty: bool = False) -> 
         raise TemplateFault(f"the {what} is not an object")
     measure(found, what)
     return found
+
+
+def _measure_text(text: str, what: str) -> None:
+    """The same as `measure` before anything is built: libyaml's builder ends the process on deep texts, and `<<` copies what aliases name."""
+    count, begun = 0, list[tuple[str | None, int]]()
+    sizes: dict[str | None, int] = {}  # by anchors
+    for event in yaml.parse(text, _Loader):
+        if isinstance(event, yaml.AliasEvent):
+            count += sizes.get(event.anchor, 1)
+        elif isinstance(event, yaml.CollectionStartEvent):
+            begun.append((event.anchor, count))
+            sizes[event.anchor] = NODES_MAX  # what is within itself has no end
+            count += 1
+        elif isinstance(event, yaml.CollectionEndEvent):
+            anchor, before = begun.pop()
+            sizes[anchor] = count - before
+        elif isinstance(event, yaml.ScalarEvent):
+            count += 1
+        if count > NODES_MAX or len(begun) > DEPTH_MAX + 1:
+            raise TemplateFault(f"the {what} is too large or too deep")
 
 
 def measure(value: Any, what: str) -> None:
@@ -145,7 +175,7 @@ def measure(value: Any, what: str) -> None:
             raise TemplateFault(f"the {what} has a number without end")  # which no JSON can keep
         if isinstance(one, dict):
             waiting += [(item, depth + 1) for item in (*one, *one.values())]
-        elif isinstance(one, list):
+        elif isinstance(one, list | tuple | set):  # YAML has `!!pairs` and `!!set`
             waiting += [(item, depth + 1) for item in one]
 
 

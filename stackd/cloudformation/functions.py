@@ -8,10 +8,11 @@ from __future__ import annotations
 import base64
 import ipaddress
 import itertools
-import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
+
+import msgspec
 
 from stackd.fault import TemplateFault
 from stackd.functions import (
@@ -24,6 +25,7 @@ from stackd.functions import (
     has_unknown,
     replaced,
 )
+from stackd.template import measure
 
 VARIABLE = re.compile(r"\$\{(!?)([^{}]*)\}")
 NO_VALUE = "AWS::NoValue"
@@ -115,7 +117,8 @@ def select(resolver: Resolver, raw: Any, place: str, *, is_heats: bool = False) 
         return UNKNOWN
     try:
         if several and isinstance(several, str):
-            several = json.loads(several)
+            several = msgspec.json.decode(several)  # as the database reads it: no NaN
+            measure(several, "JSON")
         if several in (None, ""):
             return ""
         if isinstance(several, dict):
@@ -125,7 +128,7 @@ def select(resolver: Resolver, raw: Any, place: str, *, is_heats: bool = False) 
                 return several[int(which)]
             if is_heats:
                 return ""
-    except (TypeError, ValueError):
+    except (TypeError, ValueError, msgspec.DecodeError):
         pass
     raise TemplateFault(f"there is no value at {which!r:.40}", place)
 

@@ -1,0 +1,56 @@
+"""Small texts that would end the process, fill its memory, or leave rows that nobody can read again."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from stackd.fault import TemplateFault
+from stackd.template import loaded
+from tests.stack_site import StackSite, resource, template_of
+
+
+def doubling(first: str, line: str, times: int) -> str:
+    """YAML in which each line is made of the one before it."""
+    lines = (f"a{at + 1}: &a{at + 1} {line.replace('*', f'*a{at}')}" for at in range(times))
+    return "\n".join((f"a0: &a0 {first}", *lines))
+
+
+HOSTILE = {
+    "brackets": "[" * 99_000,
+    "dashes": "- " * 250_000,
+    "merges": doubling("{k: 1}", "{<<: [*, *]}", 22),
+    "pairs": doubling("x", "!!pairs [a: *, b: *]", 40),
+    "itself": "a: &a {<<: *a}",
+    "base 60": "a: " + "1:" * 60_000 + "1",
+    "no number": "a: !!pairs [a: .nan]",
+}
+
+
+@pytest.mark.parametrize("name", HOSTILE)
+def test_yaml_is_measured_before_it_is_built(name: str) -> None:
+    with pytest.raises(TemplateFault, match=r"too deep|a number"):
+        loaded(HOSTILE[name])
+
+
+def test_aliases_and_merges_as_people_write_them_are_read() -> None:
+    found = loaded("a: &a {k: 0x10}\nb: {<<: *a, more: [*a]}")
+    assert found["b"] == {"k": 16, "more": [{"k": 16}]}
+
+
+@pytest.mark.parametrize("text", ["[NaN]", "[1e999]", '["\\ud800"]', "[" * 100 + "]" * 100])
+def test_nothing_is_selected_that_the_database_does_not_give_back(
+    site: StackSite, text: str
+) -> None:
+    it = resource("OS::Heat::None", value={"Fn::Select": [0, text]})
+    template = template_of(it=it) | {"heat_template_version": "2013-05-23"}
+    assert site.stack("POST", "/stacks", {"stack_name": "one", "template": template}).status == 400
+
+
+def test_merged_numbers_have_an_end(site: StackSite) -> None:
+    text = "parameters: {n: 1.0e+308}\nparameter_merge_strategies: {n: merge}"
+    template = template_of() | {"parameters": {"n": {"type": "number"}}}
+    body: Any = {"files": {"a": text, "b": text}, "environment_files": ["a", "b"]}
+    body |= {"stack_name": "one", "template": template}
+    assert site.stack("POST", "/stacks", body).status == 400
