@@ -73,6 +73,12 @@ def brief_of(wanted: Row, *, hid: bool = False) -> Row:
     return {**found, "hides": hid or bool(wanted.get("secrets") or hidden_in(template))}
 
 
+async def hides(db: Connection, root_id: str) -> bool:
+    """Whether an outermost stack, or one within it, has or had hidden parameters."""
+    every = await rows.rows(db, sa.select(TABLE.c.brief).where(TABLE.c.root_id == root_id))
+    return any(one["brief"].get("hides", True) for one in every)
+
+
 def without_hidden(row: Row, reason: str) -> str:
     """Words of a service or a guest, which all read who see the stack. Pure."""
     secrets = secrets_of(wanted_of(row["wanted"]))
@@ -131,10 +137,15 @@ async def insert(db: Connection, service: Service, row: Row) -> None:
         await go_on(db, service, row)
 
 
+def check_outermost(row: Row) -> None:
+    """Only such a stack has a job, and only of it is a change asked. Raises Fault 409."""
+    if row["owner_id"] is not None:
+        raise StackFault(409, "ActionInProgress", f"{row['name']} is within a stack: change that")
+
+
 async def go_on(db: Connection, service: Service, row: Row, *, anew: bool = False) -> None:
     """Somebody works on a stack from now on, or still; `anew`: who did is just ending."""
-    if row["owner_id"] is not None:  # only its outermost stack has a job
-        raise StackFault(409, "ActionInProgress", f"{row['name']} is within a stack: change that")
+    check_outermost(row)
     if anew or not await JOBS.has(db, row["root_id"], "stack.advance"):
         requester = Requester(row["project_id"], row["user_id"])
         job = Job(

@@ -160,9 +160,9 @@ def hidden_in(template: Mapping[str, Any]) -> dict[str, Any]:
     }
 
 
-def without_hidden(wanted: Mapping[str, Any]) -> dict[str, Any]:
-    """A stack as it is stored, without the values that its template hides."""
-    hidden, environment = hidden_in(wanted["template"]), dict(wanted["environment"])
+def without_hidden(wanted: Mapping[str, Any], more: Iterable[str] = ()) -> dict[str, Any]:
+    """A stack as it is stored, without the values that its template hides, nor those of `more` names."""
+    hidden, environment = {*hidden_in(wanted["template"]), *more}, dict(wanted["environment"])
     for part in ("parameters", "parameter_defaults"):
         held = environment.get(part) or {}
         environment[part] = {name: one for name, one in held.items() if name not in hidden}

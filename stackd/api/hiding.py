@@ -8,12 +8,9 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
-import sqlalchemy as sa
-
-from core import rows
 from core.api.call import Call
 from core.database import Connection
 from core.rows import Row
@@ -37,8 +34,7 @@ async def withholds(db: Connection, call: Call, row: Row) -> bool:
     """Whether a stack, or one around or within it, has or had hidden parameters that are not the caller's to read."""
     if not only_reads(call) and not is_closed(row["wanted"], call.identity, row["project_id"]):
         return False
-    tree = sa.select(stacks.TABLE.c.brief).where(stacks.TABLE.c.root_id == row["root_id"])
-    return any(one["brief"].get("hides", True) for one in await rows.rows(db, tree))
+    return await stacks.hides(db, row["root_id"])
 
 
 def withheld(values: Mapping[str, Any]) -> dict[str, Any]:
@@ -76,20 +72,39 @@ def without_defaults(raw: Mapping[str, Any]) -> dict[str, Any]:
 def files_without_defaults(files: Mapping[str, str]) -> dict[str, str]:
     """The same of the templates among files; those that had none stay as they were written. Pure; long for some."""
     found = dict(files)
+    for name, raw in _templates(files):
+        if (told := without_defaults(raw)) != raw:
+            found[name] = json.dumps(told, default=str)
+    return found
+
+
+def _templates(files: Mapping[str, str]) -> Iterator[tuple[str, dict[str, Any]]]:
     for name in filter(is_template, files):
         with contextlib.suppress(TemplateFault):  # it is a guest's file
-            raw = loaded(files[name])
-            if (told := without_defaults(raw)) != raw:
-                found[name] = json.dumps(told, default=str)
-    return found
+            yield name, loaded(files[name])
+
+
+def hidden_within(wanted: Row) -> dict[str, Any]:
+    """Those of a stack's `parameter_defaults` that templates among its files hide. Pure; long for some."""
+    defaults = wanted["environment"].get("parameter_defaults") or {}
+    several = _templates(wanted["files"] if defaults else {})
+    return {
+        name: defaults[name] for _, raw in several for name in hidden_in(raw) if name in defaults
+    }
+
+
+def lent(wanted: Row) -> Row:
+    """An administrator's stack as it is stored, without the values that it or a template within hides. Pure; long for some."""
+    return without_hidden(wanted, hidden_within(wanted))
 
 
 def handed_over(told: Row) -> Row:
     """An export or a snapshot of an administrator's stack, for a member. Pure; long for some."""
-    secrets = secrets_of(stacks.wanted_of(told))
-    if not secrets and not hidden_in(told["template"]):
+    secrets, within = secrets_of(stacks.wanted_of(told)), hidden_within(told)
+    if not secrets and not within and not hidden_in(told["template"]):
         return told
-    return {**without_hidden(told), "resources": _kept(told["resources"], masking.Texts(secrets))}
+    resources = _kept(told["resources"], masking.Texts(secrets))
+    return {**without_hidden(told, within), "resources": resources}
 
 
 def _kept(resources: Row, secrets: masking.Texts) -> Row:

@@ -5,6 +5,7 @@ A path with a stack's name alone leads to the one with its id too, by 302, as cl
 
 from __future__ import annotations
 
+import itertools
 import re
 from collections.abc import Callable
 from typing import Any, NamedTuple, TypeVar
@@ -34,7 +35,7 @@ from stackd.parameters import check_immutable
 from stackd.preview_within import levels
 from stackd.rights import givers, is_closed
 from stackd.service import Service
-from stackd.wanted import Design, Wanted, secrets_of, without_hidden, without_secrets
+from stackd.wanted import Design, Wanted, secrets_of, without_secrets
 
 T = TypeVar("T")
 TOP = "/v1/{project_id}/stacks"
@@ -279,11 +280,12 @@ class Stacks:
 
     async def _changed(self, call: Call, row: Row, held: list[Row]) -> _Change:
         """What a request makes of a stack. Raises Fault 400."""
+        stacks.check_outermost(row)
         body = call.body
         kept = row["wanted"]
         if SOURCES & body.keys() and is_closed(kept, call.identity, row["project_id"]):
             # a member's template could tell him what it is given
-            kept = await self._offload(view.masked, row, without_hidden(kept))
+            kept = await self._offload(view.masked, row, await self._offload(hiding.lent, kept))
         former = stacks.wanted_of(kept)
         patch = call.request.method == "PATCH" or body.get("existing")
         if not patch and not (body.get("template") or body.get("template_url")):
@@ -306,7 +308,7 @@ class Stacks:
             exported = await self._offload(design.exported)
             return _Change(await self._noted(call, asked, design), exported)
         except TemplateFault as error:
-            raise _refusal(call, row, error) from None
+            raise await self._offload(_refusal, call, row, error) from None
 
     async def preview_update(self, call: Call) -> dict[str, Any]:
         """What an update would do to each resource; with `show_nested` to those of stacks within, too."""
@@ -316,6 +318,7 @@ class Stacks:
             row = await found(db, call)
             held = await stacks.resources_of(db, row["id"])
             keeper = await _keeper(self._service, db, call, row)
+            is_withheld = await hiding.withholds(db, call, row)
         if row["deleted_us"]:
             raise stacks.absent(row["id"])
         change = await self._changed(call, row, held)
@@ -323,12 +326,15 @@ class Stacks:
             asked = {**row, **keeper, "action": stacks.UPDATE, "wanted": change.wanted}
             own_, *within = await levels(self._service, asked, Room())
         except Refused as error:
-            raise _refusal(call, row, error) from None
+            raise await self._offload(_refusal, call, row, error) from None
         told = await self._offload(view.changes, *own_)
         for inner, changes in within if call.query.flag("show_nested") else ():
             place = {"stack_name": inner["name"], "parent_resource": inner["parent_resource"]}
             for what, several in (await self._offload(view.changes, inner, changes)).items():
                 told[what] += [one | place for one in several]
+        for one in itertools.chain(*told.values()) if is_withheld else ():
+            if "properties" in one:
+                one["properties"] = hiding.withheld(one["properties"])
         return {"resource_changes": told}
 
     async def update(self, call: Call) -> Answer:
@@ -437,7 +443,9 @@ class Stacks:
         design = await self._offload(view.designed, row)
         hidden = {*told["parameters"], *told["parameter_defaults"]}
         if design is not None and not is_withheld:
-            others = hidden - design.parameters.keys() if hiding.only_reads(call) else ()
+            others = hidden - design.parameters.keys() if hiding.only_reads(call) else set()
+            if is_closed(row["wanted"], call.identity, row["project_id"]):
+                others = {*others, *await self._offload(hiding.hidden_within, row["wanted"])}
             hidden = view.hidden_in(design).union(others)
         for part in ("parameters", "parameter_defaults"):
             told[part] = {

@@ -407,6 +407,9 @@ class CloudFormation:
         if given.get("StackName"):
             async with self._database.read() as db:
                 row = await self._stack(db, call, given["StackName"])
+                if await hiding.is_made_of_hidden(db, call, row):
+                    text = f"the template of {row['name']} may be made of hidden parameters"
+                    raise QueryFault("AccessDenied", text, 403)
             raw = row["wanted"]["template"]
         else:
             raw = await self._offload(loaded, str(self._request(given, None)["template"]))

@@ -175,6 +175,8 @@ class Nested(Kind):
         inner = await self.inner(task)
         own: Row = {"owner_id": None, "root_id": inner["id"], "wanted": inner["wanted"]}
         async with task.service.database.write() as db:
+            hides = await stacks.hides(db, inner["root_id"])  # it may be made of that
+            inner["brief"] = {**inner["brief"], "hides": hides}
             within = [inner["id"]]
             while within:
                 below = await rows.among(db, stacks.TABLE, "owner_id", within)

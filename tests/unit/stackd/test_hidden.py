@@ -204,3 +204,44 @@ def test_a_reader_has_outputs_and_all_of_a_stack_that_hides_nothing(site: StackS
     site.make(template_of(it=for_test(value="open")), "two")
     told = site.stack("GET", f"{site.path('two')}/resources/it", who="demo:reader").body
     assert told["resource"]["attributes"] == {"output": "open"}
+
+
+def test_a_preview_tells_a_member_no_part_of_it(site: StackSite) -> None:
+    make(
+        site, resource("in.yaml", url={"str_split": [":", {"get_param": "secret"}, 1]}), "a:s3same"
+    )
+    path, asked = f"{site.path()}/preview?show_nested=1", {"converge": True}
+    told = site.stack("PATCH", path, asked)
+    assert (told.status, b"s3same" in told.raw) == (200, False)
+    assert b"s3same" in site.stack("PATCH", path, asked, "demo:admin").raw
+
+
+def test_a_stack_within_lends_it_to_no_change_set_and_no_summary(site: StackSite) -> None:
+    text = json.dumps(template_of() | {"parameters": {"url": OPEN}})
+    own = {"str_replace": {"template": text, "params": {"somebody": {"get_param": "secret"}}}}
+    make(site, resource("OS::Heat::Stack", template=own))
+    named = {"StackName": site.resources()["it"]["physical_resource_id"]}
+    asked = site.aws("CreateChangeSet", ChangeSetName="c", UsePreviousTemplate=True, **named)
+    assert "is within a stack" in asked["Error"]["Message"]
+    assert site.aws("GetTemplateSummary", **named)["Error"]["Code"] == "AccessDenied"
+    assert SECRET in str(site.aws("GetTemplateSummary", "demo:admin", **named))
+
+
+def test_a_member_gets_no_default_that_only_a_stack_within_hides(site: StackSite) -> None:
+    it = for_test() | {"metadata": {"word": {"get_param": "lent"}}}
+    files = {"in.yaml": json.dumps(template_of(it=it) | {"parameters": {"lent": HIDDEN}})}
+    more: Any = {"files": files, "environment": {"parameter_defaults": {"lent": SECRET}}}
+    site.make(template_of(it=resource("in.yaml")), "one", "demo:admin", **more)
+    site.stack("POST", f"{site.path()}/snapshots", {})
+    site.finish()
+    assert leaks(site, "demo", SECRET) == []
+    telling = template_of({"told": {"get_param": "lent"}}) | {"parameters": {"lent": OPEN}}
+    site.change(telling, existing=True)
+    assert site.told() == {"told": "somebody"}
+
+
+def test_a_stack_that_was_let_go_withholds_what_it_did(site: StackSite) -> None:
+    it = resource("in.yaml", url={"get_param": "secret"}) | {"deletion_policy": "Retain"}
+    make(site, it, "q!z")
+    site.delete(who="demo:admin")
+    assert leaks(site, "demo:reader", "q!z") == []
