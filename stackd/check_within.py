@@ -6,6 +6,7 @@ whatever is left when a request has looked into enough.
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Collection, Iterator
 from typing import Any
 
@@ -23,7 +24,7 @@ from stackd.kinds.table import check, kind_of, properties_of
 from stackd.languages import parsed
 from stackd.outline import NOBODY
 from stackd.service import Service
-from stackd.template import RESOURCES_MAX
+from stackd.template import RESOURCES_MAX, loaded
 from stackd.wanted import LATER, Design, Wanted
 
 STACKS_MAX = 200  # that one request looks into
@@ -53,6 +54,7 @@ class _Judge:
         self._stacks_left = min(STACKS_MAX, READ_CHARS_MAX // read_chars)
         self._resources_left, self._chars_left = RESOURCES_MAX, CHARS_MAX
         self._evaluate = Expressions(EXPRESSIONS_S)
+        self._template_in = functools.cache(lambda text: parsed(loaded(text)))
 
     def faults(self, stack: Row, design: Design, depth: int) -> dict[str, str]:
         """Those that are borne, by the names of resources. Raises TemplateFault for others."""
@@ -70,7 +72,7 @@ class _Judge:
             task, is_told = Task(self._service, stack, row, properties), False
             try:
                 if self._borne and not depth and isinstance(kind, File):
-                    _check_names(kind, task)
+                    self._check_names(kind, task)
                 is_told = bool(self._borne)
                 if told := self._look_into(kind, task, depth + 1):
                     found[name] = _at(place, next(iter(told.values())))
@@ -112,12 +114,10 @@ class _Judge:
         self._resources_left -= len(design.template.resources)
         return self.faults(inner, design, depth)
 
-
-def _check_names(kind: File, task: Task) -> None:
-    """Raise TemplateFault unless the file is a template with parameters of the names that it is given."""
-    wanted = kind.wanted(task)
-    template = parsed(wanted.template)
-    parameters.values(template, wanted.environment.parameters, {}, unknown=template.parameters)
+    def _check_names(self, kind: File, task: Task) -> None:
+        """Raise TemplateFault unless the file is a template with parameters of the names that it is given."""
+        template = self._template_in(kind.text(task))
+        parameters.values(template, kind.given(task), {}, unknown=template.parameters)
 
 
 def _asking_later(value: Any) -> Any:

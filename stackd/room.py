@@ -9,10 +9,12 @@ import sqlalchemy as sa
 
 from core import rows
 from core.database import Connection
+from core.errors import Refused
 from stackd.fault import StackFault
 from stackd.tables import change_set, snapshot, stack
 
 ROOM_BYTES = 256 << 20  # for one project
+SMALL_BYTES = 16 << 10  # of a stack within: asking for each member of a group would cost more
 KEPT = 2  # templates of a stack: what it is to be, and what it was
 
 
@@ -23,6 +25,23 @@ def size_of(value: Any) -> int:
 
 async def check(db: Connection, project_id: str, more_bytes: int) -> None:
     """Raise Fault 403 when there is no room for so much more."""
+    if not await is_left(db, project_id, more_bytes):
+        raise StackFault(403, "RequestLimitExceeded", full())
+
+
+async def check_within(db: Connection, project_id: str, more_bytes: int) -> None:
+    """The same for a stack within, which keeps what it gets from around it once more. Raises Refused."""
+    if more_bytes > SMALL_BYTES and not await is_left(db, project_id, more_bytes):
+        raise Refused("RequestLimitExceeded", full())
+
+
+def full() -> str:
+    """Words for who gets none."""
+    return f"Templates, files, snapshots and change sets of a project take {ROOM_BYTES >> 20} MiB at most: delete some."
+
+
+async def is_left(db: Connection, project_id: str, more_bytes: int) -> bool:
+    """Whether there is room for so much more."""
     table = stack.stack
     alive = (table.c.project_id == project_id, table.c.deleted_us == 0)
     every = await rows.rows(db, sa.select(table.c.id, table.c.brief).where(*alive))
@@ -32,6 +51,4 @@ async def check(db: Connection, project_id: str, more_bytes: int) -> None:
         taken += int(
             (await db.execute(sa.select(sa.func.sum(other.c.size_bytes)).where(mine))).scalar() or 0
         )
-    if taken + more_bytes > ROOM_BYTES:
-        text = f"Templates, files, snapshots and change sets of a project take {ROOM_BYTES >> 20} MiB at most: delete some."
-        raise StackFault(403, "RequestLimitExceeded", text)
+    return taken + more_bytes <= ROOM_BYTES

@@ -129,8 +129,8 @@ async def insert(db: Connection, service: Service, row: Row) -> None:
             text = f"You have reached the maximum stacks per tenant, {STACKS_MAX}."
             raise StackFault(403, "RequestLimitExceeded", text)
     brief = brief_of(row["wanted"])
-    if row["owner_id"] is None:
-        await room.check(db, row["project_id"], brief["bytes"])
+    check_room = room.check if row["owner_id"] is None else room.check_within
+    await check_room(db, row["project_id"], brief["bytes"])
     await rows.insert(db, TABLE, {**row, "brief": brief})
     await note(db, service, row, None)
     if row["owner_id"] is None and row["status"] == IN_PROGRESS:

@@ -15,7 +15,7 @@ import msgspec
 from core import rows
 from core.errors import NotFound, Refused
 from core.rows import Row
-from stackd import constraints, handover, rights, stacks
+from stackd import constraints, handover, rights, room, stacks
 from stackd.environment import Environment
 from stackd.expressions import Expressions
 from stackd.fault import TemplateFault
@@ -160,7 +160,11 @@ class Nested(Kind):
         del changed
         await self.plan(task)
         wanted = msgspec.to_builtins(self.wanted(task))
-        await self._change(task, await self.inner(task), stacks.UPDATE, wanted=wanted)
+        inner = await self.inner(task)
+        grown_bytes = room.size_of(wanted) - inner["brief"].get("bytes", 0)
+        async with task.service.database.read() as db:
+            await room.check_within(db, inner["project_id"], grown_bytes)
+        await self._change(task, inner, stacks.UPDATE, wanted=wanted)
 
     async def remove(self, task: Task) -> None:
         """All in it goes, then it."""
@@ -310,14 +314,17 @@ class File(Nested):
         """All, once the names of its properties are known: without them it has none at all."""
         return self.wanted(task) if task.properties else None
 
-    def wanted(self, task: Task) -> Wanted:
-        """The file's template."""
-        given = {
+    def given(self, task: Task) -> dict[str, Any]:
+        """Values of its parameters."""
+        return {
             key: one
             for key, one in task.properties.items()
             if one is not None and key not in {SOURCES, FACADE, ASKED, RESTORED}
         }
-        return self._inside(task, loaded(self.text(task)), given)
+
+    def wanted(self, task: Task) -> Wanted:
+        """The file's template."""
+        return self._inside(task, loaded(self.text(task)), self.given(task))
 
     def reference(self, row: Row) -> Any:
         """What its output OS::stack_id says, or the stack's own id."""

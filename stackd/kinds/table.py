@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+import functools
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, ClassVar
 
 from core.rows import Row
@@ -179,22 +180,25 @@ def check(design: Design, borne: Collection[str] = ()) -> dict[str, str]:
             found[name] = error.message
     places = {f"resources.{name}": one.properties for name, one in design.resources.items()}
     places |= {f"outputs.{name}": one.value for name, one in design.template.outputs.items()}
+    outputs_in = functools.cache(nested.outputs_in)  # each file is read once
     for place, value in places.items():
         for name, attribute in attributes_in(value):
             if attribute == CONSOLES and place.startswith("resources."):
                 raise TemplateFault(f"{CONSOLES} hold for minutes: outputs alone have them", place)
             if name in design.resources and name not in found:
-                _check_attribute(design, name, attribute, place)
+                _check_attribute(design, name, attribute, place, outputs_in)
     design.check_outputs()
     return found
 
 
-def _check_attribute(design: Design, name: str, attribute: str, place: str) -> None:
+def _check_attribute(
+    design: Design, name: str, attribute: str, place: str, outputs_in: Callable[[str], set[str]]
+) -> None:
     target = design.environment.type_of(name, design.resources[name].type)
     kind = kind_of(target, f"resources.{name}")
     told = {*kind.attributes, "show"}
     if isinstance(kind, nested.File):
-        told |= nested.outputs_in(design.file(target))
+        told |= outputs_in(design.file(target))
     elif kind.any_attribute:
         return
     if attribute not in told and not attribute.startswith("resource."):

@@ -9,6 +9,7 @@ import pytest
 
 from stackd import check_within
 from tests.compute_site import IMAGE, NETWORK
+from stackd.template import loaded
 from tests.stack_site import StackSite, for_test, resource, template_of
 
 LATER = {"get_attr": ["first", "output"]}
@@ -161,3 +162,15 @@ def test_groups_that_are_known_later_may_be_none(site: StackSite) -> None:
     template = template_of(none=resource("OS::Heat::Value", value=[]), it=it)
     made = site.make(template, files={"in.yaml": json.dumps(inner)})
     assert made["stack_status"] == "CREATE_COMPLETE"
+
+
+def test_a_file_is_read_only_so_often_however_many_name_it(
+    site: StackSite, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(check_within, "STACKS_MAX", 0)
+    files = {f"{at}.yaml": json.dumps(template_of({"own": at})) for at in range(10)}
+    several = {f"r{at}": resource(f"{at % 10}.yaml") for at in range(100)}
+    template = template_of({name: {"get_attr": [name, "own"]} for name in several}, **several)
+    before = loaded.cache_info().misses
+    assert site.stack("POST", "/validate", {"template": template, "files": files}).status == 200
+    assert loaded.cache_info().misses - before <= 2 * len(files)

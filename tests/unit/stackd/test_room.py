@@ -7,7 +7,7 @@ import json
 import pytest
 
 from stackd import room
-from tests.stack_site import StackSite, for_test, template_of
+from tests.stack_site import StackSite, for_test, resource, template_of
 
 
 def test_templates_have_so_much_room_and_no_more(
@@ -34,3 +34,17 @@ def test_templates_have_so_much_room_and_no_more(
     assert site.delete() == "DELETE_COMPLETE"
     assert "Error" not in site.aws("CreateChangeSet", **asked, TemplateBody=text)
     assert site.stack("POST", "/stacks", {"stack_name": "three", **body}).status == 201
+
+
+@pytest.mark.parametrize("is_later", [False, True])
+def test_stacks_within_take_room_for_what_each_gets_from_around_it(
+    site: StackSite, monkeypatch: pytest.MonkeyPatch, *, is_later: bool
+) -> None:
+    monkeypatch.setattr(room, "ROOM_BYTES", 200_000)
+    group = resource("OS::Heat::ResourceGroup", count=10, resource_def=resource("in.yaml"))
+    template, files = template_of(group=group), {"in.yaml": json.dumps(template_of())}
+    if is_later:
+        site.make(template, files=files)
+    ask = site.change if is_later else site.make
+    made = ask(template, files=files, environment={"parameter_defaults": {"a": "x" * 20_000}})
+    assert "at most: delete some" in made["stack_status_reason"]
