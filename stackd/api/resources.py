@@ -161,12 +161,13 @@ class Resources:
 
     async def signal(self, call: Call) -> None:
         """Somebody with a token says something to a resource."""
-        async with self._database.together() as db:
-            owner, row = await self._one(db, call)
-            if "unset_hook" in call.body:
-                await self._clear(db, owner, row, str(call.body["unset_hook"]))
-            else:
-                await self._heard(db, owner, row, call.body)
+        if "unset_hook" in call.body:
+            async with self._database.together() as db:
+                await self._clear(db, *await self._one(db, call), str(call.body["unset_hook"]))
+            return
+        async with self._database.read() as db:
+            _, row = await self._one(db, call)
+        await self._tell(row, call.body)
 
     async def _clear(self, db: Connection, owner: Row, row: Row, hook: str) -> None:
         """What has waited for this goes on. Raises Fault 400."""
@@ -208,21 +209,28 @@ class Resources:
             raise bad_request("Signal data is not JSON.") from None
         if not isinstance(payload, dict):
             raise bad_request("Signal data is not an object.")
-        known = await self._known(call)
+        await self._tell(await self._known(call), payload)
+
+    async def _tell(self, known: Row, payload: Row) -> None:
+        """Hidden values are looked for in its words before any writer waits: that may take seconds. Raises Fault 400, 404."""
+        async with self._database.read() as db:
+            owner = await stacks.get(db, known["stack_id"])
+        _, said = kind_of(known["kind"], known["name"]).heard(known["data"], payload)
+        told = await self._service.offload(stacks.without_hidden, owner, said)
         async with self._database.together() as db:
             row = await rows.by_id(db, stacks.RESOURCES, known["id"])
             if row is None:
                 raise StackFault(404, "EntityNotFound", f"{known['name']} has just gone.")
-            await self._heard(db, await stacks.get(db, row["stack_id"]), row, payload)
+            await self._heard(db, row, payload, "" if told == said else told)
 
-    async def _heard(self, db: Connection, owner: Row, row: Row, payload: Row) -> None:
-        """A resource takes a signal, and its stack goes on. Raises Fault 400."""
+    async def _heard(self, db: Connection, row: Row, payload: Row, instead: str) -> None:
+        """A resource takes a signal, and its stack goes on; its event may have other words `instead`. Raises Fault 400."""
+        owner = await stacks.get(db, row["stack_id"])
         kind = kind_of(row["kind"], row["name"])
         data, reason = kind.heard(row["data"], payload)
         await rows.update(db, stacks.RESOURCES, row["id"], {"data": data})
         await kind.follow(db, Task(self._service, owner, {**row, "data": data}, row["properties"]))
-        reason = stacks.without_hidden(owner, reason)
-        told = {**row, "action": "SIGNAL", "status": stacks.COMPLETE, "reason": reason}
+        told = {**row, "action": "SIGNAL", "status": stacks.COMPLETE, "reason": instead or reason}
         await stacks.note(db, self._service, owner, told)
         await stacks.look_now(db, self._service, owner["root_id"])
 

@@ -39,7 +39,7 @@ async def told(service: Service, call: Call, value: Any) -> Any:
     async with service.database.read() as db:
         held = await rows.rows(db, sa.select(resources.c.data).where(*of_keys))
     keys = (re.escape(one["data"]["key"]) for one in held if one["data"].get("key"))
-    return masking.masked(value, re.compile("|".join((SIGNAL, *keys))))
+    return await service.offload(masking.masked, value, re.compile("|".join((SIGNAL, *keys))))
 
 
 def for_readers(service: Service, handler: Handler) -> Handler:

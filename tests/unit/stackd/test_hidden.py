@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 from typing import Any
 
@@ -245,3 +246,18 @@ def test_a_stack_that_was_let_go_withholds_what_it_did(site: StackSite) -> None:
     make(site, it, "q!z")
     site.delete(who="demo:admin")
     assert leaks(site, "demo:reader", "q!z") == []
+
+
+@pytest.mark.parametrize(
+    ("method", "end", "body", "who"),
+    [("POST", "resources/it/signal", {}, "demo"), ("GET", "resources", None, "demo:reader")],
+)
+def test_it_is_looked_for_beside_the_thread_that_answers(
+    site: StackSite, method: str, end: str, body: Any, who: str
+) -> None:
+    """That takes seconds for some, in which nobody else would be answered."""
+    make(site, resource("OS::Heat::WaitConditionHandle"))
+    path = f"{site.path()}/{end}"
+    site.env.meanwhile.append(asyncio.sleep(0))
+    assert site.stack(method, path, body, who).status == 200
+    assert not site.env.meanwhile
