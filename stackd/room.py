@@ -51,4 +51,4 @@ async def is_left(db: Connection, project_id: str, more_bytes: int) -> bool:
         taken += int(
             (await db.execute(sa.select(sa.func.sum(other.c.size_bytes)).where(mine))).scalar() or 0
         )
-    return taken + more_bytes <= ROOM_BYTES
+    return bool(taken + more_bytes <= ROOM_BYTES)
