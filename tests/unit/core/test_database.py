@@ -306,3 +306,18 @@ def test_a_question_ends_when_who_asked_it_is_cancelled(tmp_path: Path) -> None:
         await database.close()
 
     asyncio.run(work())
+
+
+def test_no_number_is_written_that_could_not_be_read(tmp_path: Path) -> None:
+    values = sa.Table("held", sa.MetaData(), sa.Column("value", sa.JSON))
+
+    async def work() -> None:
+        database = opened(tmp_path)
+        async with database.write() as db:
+            await db.run_sync(values.create)
+            with pytest.raises(sa.exc.StatementError):
+                await rows.insert(db, values, {"value": [float("nan")]})
+            assert await rows.count(db, values) == 0
+        await database.close()
+
+    asyncio.run(work())
