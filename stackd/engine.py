@@ -46,6 +46,7 @@ from stackd.stacks import (
     UPDATE,
 )
 from stackd.template import RESOURCES_MAX, Definition
+from stackd.tidying import remembered
 from stackd.wanted import Design
 
 log = logging.getLogger("ringstack.stacks")
@@ -587,7 +588,7 @@ class Change(Look):
         if self._stack["action"] == DELETE:
             if not await self._remove_snapshots():
                 return
-            kept = {**self._stack["wanted"], "files": {}}  # its template can still be read
+            kept = remembered(self._stack["wanted"])
             gone = {"deleted_us": self._service.now_us(), "wanted": kept, "former": None}
         text = f"Stack {self._stack['action']} completed successfully"
         await self._conclude(COMPLETE, text, **gone)

@@ -5,15 +5,26 @@ One is remembered for a month, if it is among its project's last `KEPT_MAX`: som
 
 from __future__ import annotations
 
+import msgspec
 import sqlalchemy as sa
 
 from core import rows
 from core.database import Connection
-from stackd import stacks
+from core.rows import Row
+from stackd import room, stacks
+from stackd.template import VERSION, VERSIONS
+from stackd.wanted import Wanted
 
 KEPT_US = 30 * 86_400 * 1_000_000
 KEPT_MAX = 1000
 AT_ONCE = 500  # in one statement
+
+
+def remembered(wanted: Row) -> Row:
+    """What a deleted stack was to be, without its files; of a large one nothing, so that all take no more room than the living may. Pure."""
+    kept = {**wanted, "files": {}}
+    is_small = room.size_of(kept) <= room.ROOM_BYTES // KEPT_MAX
+    return kept if is_small else dict(msgspec.to_builtins(Wanted({VERSION: VERSIONS[-1]})))
 
 
 async def forget(db: Connection, now_us: int, kept_max: int = KEPT_MAX) -> None:

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from stackd import check_within
-from tests.compute_site import IMAGE, NETWORK
 from stackd.template import loaded
+from tests.compute_site import IMAGE, NETWORK
 from tests.stack_site import StackSite, for_test, resource, template_of
 
 LATER = {"get_attr": ["first", "output"]}

@@ -117,6 +117,17 @@ def test_deleted_stacks_are_forgotten_in_time(site: StackSite) -> None:
     assert site.run(after(now_us=now_us + 2 * KEPT_US)) == ["c"]
 
 
+def test_a_large_stack_is_remembered_by_its_name_and_events(site: StackSite) -> None:
+    environment = {"parameter_defaults": {"much": "x" * 300_000}}
+    site.make(template_of(one=for_test()), environment=environment)
+    path = site.path()
+    site.delete()
+    assert site.stack("GET", path).body["stack"]["stack_status"] == "DELETE_COMPLETE"
+    for part in ("template", "environment", "events", "resources", "outputs", "export"):
+        reply = site.stack("GET", f"{path}/{part}")
+        assert (reply.status, len(str(reply.body)) < 10_000) == (200, True), part
+
+
 def test_a_deleted_stack_is_remembered_without_its_files(site: StackSite) -> None:
     """They may be megabytes, and a thousand deleted stacks are remembered; its template can still be read."""
     site.make(template_of(one=for_test(value={"get_file": "a"})), files={"a": "b"})
