@@ -58,7 +58,7 @@ class _Judge:
 
     def faults(self, stack: Row, design: Design, depth: int) -> dict[str, str]:
         """Those that are borne, by the names of resources. Raises TemplateFault for others."""
-        found = check(design, self._borne)
+        found = check(design, self._borne, is_within=bool(depth))
         self._chars_left -= design.made_chars if depth else 0
         design.afresh(design.evaluate)
         for name, one in design.resources.items():

@@ -607,19 +607,24 @@ def functions_of(version: str) -> dict[str, Function]:
     }
 
 
-def attributes_in(raw: Any) -> Iterator[tuple[str, str]]:
-    """Resources with the attributes that a value asks them for, where both are written out."""
+def attributes_in(
+    raw: Any, holds: Callable[[Any], bool] | None = None
+) -> Iterator[tuple[str, str]]:
+    """Resources with the attributes that a value asks them for, where both are written out; with `holds` only in branches that are taken."""
     if isinstance(raw, dict):
+        if holds and len(raw) == 1 and isinstance(choice := raw.get("if"), list) and choice:
+            yield from attributes_in(choice[1:2] if holds(choice[0]) else choice[2:], holds)
+            return
         asked = raw.get("get_attr") if len(raw) == 1 else None
         if isinstance(asked, list) and len(asked) > 1:
             name, attribute, *_ = asked
             if isinstance(name, str) and isinstance(attribute, str):
                 yield name, attribute
         for one in raw.values():
-            yield from attributes_in(one)
+            yield from attributes_in(one, holds)
     elif isinstance(raw, list):
         for one in raw:
-            yield from attributes_in(one)
+            yield from attributes_in(one, holds)
 
 
 def names_in(raw: Any) -> Iterator[str]:

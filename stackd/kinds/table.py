@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import functools
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
+from functools import cache, partial
 from typing import Any, ClassVar
 
 from core.rows import Row
@@ -165,10 +165,13 @@ def _given(design: Design, name: str) -> dict[str, Any] | None:
     return {key: one for key, one in found.items() if one is not NOTHING}
 
 
-def check(design: Design, borne: Collection[str] = ()) -> dict[str, str]:
+def check(
+    design: Design, borne: Collection[str] = (), *, is_within: bool = False
+) -> dict[str, str]:
     """Raise TemplateFault for what is wrong in any resource's properties, and for attributes that nobody tells.
 
-    Faults of the kinds that are `borne` are told instead, by the names of their resources, which are judged no further.
+    Faults of the kinds that are `borne` are told instead, by the names of their resources, which are judged no further. Outputs of a stack
+    within may ask a template for what it does not tell: that is often one of several for a type, and Heat makes the stack.
     """
     found = {}
     for name in design.resources:
@@ -178,23 +181,45 @@ def check(design: Design, borne: Collection[str] = ()) -> dict[str, str]:
             if error.code not in borne:
                 raise
             found[name] = error.message
-    places = {f"resources.{name}": one.properties for name, one in design.resources.items()}
-    places |= {f"outputs.{name}": one.value for name, one in design.template.outputs.items()}
-    outputs_in = functools.cache(nested.outputs_in)  # each file is read once
-    for place, value in places.items():
-        for name, attribute in attributes_in(value):
-            if attribute == CONSOLES and place.startswith("resources."):
-                raise TemplateFault(f"{CONSOLES} hold for minutes: outputs alone have them", place)
-            if name in design.resources and name not in found:
-                _check_attribute(design, name, attribute, place, outputs_in)
+    outputs_in = cache(nested.outputs_in)  # each file is read once
+    for place, name, attribute in _asked(design):
+        is_output = place.startswith("outputs.")
+        if attribute == CONSOLES and not is_output:
+            raise TemplateFault(f"{CONSOLES} hold for minutes: outputs alone have them", place)
+        if name not in design.resources or name in found:
+            continue
+        target = design.environment.type_of(name, design.resources[name].type)
+        if not (is_within and is_output and is_template(target)):
+            _check_attribute(design, name, target, attribute, place, outputs_in)
     design.check_outputs()
     return found
 
 
+def _asked(design: Design) -> Iterator[tuple[str, str, str]]:
+    """Places with the resources and attributes that they ask for; not what conditions leave out, nor what `OS::Heat::None` is given."""
+    places: dict[str, Any] = {
+        f"resources.{name}": one.properties
+        for name, one in design.resources.items()
+        if not isinstance(KINDS.get(design.environment.type_of(name, one.type)), heat.Nothing)
+    }
+    for name, one in design.template.outputs.items():
+        is_always = one.condition is None
+        places[f"outputs.{name}"] = one.value if is_always else {"if": [one.condition, one.value]}
+    for place, value in places.items():
+        if any(attributes_in(value)):
+            has_if = design.is_function({"if": None})
+            holds = partial(design.holds, place=place) if has_if else None
+            yield from ((place, *one) for one in attributes_in(value, holds))
+
+
 def _check_attribute(
-    design: Design, name: str, attribute: str, place: str, outputs_in: Callable[[str], set[str]]
+    design: Design,
+    name: str,
+    target: str,
+    attribute: str,
+    place: str,
+    outputs_in: Callable[[str], set[str]],
 ) -> None:
-    target = design.environment.type_of(name, design.resources[name].type)
     kind = kind_of(target, f"resources.{name}")
     told = {*kind.attributes, "show"}
     if isinstance(kind, nested.File):

@@ -174,3 +174,39 @@ def test_a_file_is_read_only_so_often_however_many_name_it(
     before = loaded.cache_info().misses
     assert site.stack("POST", "/validate", {"template": template, "files": files}).status == 200
     assert loaded.cache_info().misses - before <= 2 * len(files)
+
+
+def around(inner: dict[str, Any], **given: Any) -> dict[str, Any]:
+    """A template that tells all outputs of one within."""
+    outer = template_of({"all": {"get_attr": ["it", "outputs"]}}, it=resource("in.yaml", **given))
+    return {"template": outer, "files": {"in.yaml": json.dumps(inner), **FILES}}
+
+
+RANDOM, NOT_TOLD = resource("OS::Heat::RandomString"), {"get_attr": ["a", "address"]}
+
+
+@pytest.mark.parametrize(
+    "inner",
+    [
+        template_of(a=RANDOM, b=for_test(value={"if": [False, NOT_TOLD, "b"]})),
+        template_of({"o": {"if": [True, "b", NOT_TOLD]}}, a=RANDOM),
+        template_of(a=RANDOM) | {"outputs": {"o": {"value": NOT_TOLD, "condition": False}}},
+        template_of(a=RANDOM, b=resource("OS::Heat::None", value=NOT_TOLD)),
+        template_of({"o": NOT_TOLD}, a=resource("n.yaml", n=1)),
+    ],
+)
+def test_attributes_that_heat_lets_pass(site: StackSite, inner: dict[str, Any]) -> None:
+    assert site.make(**around(inner))["stack_status"] == "CREATE_COMPLETE"
+
+
+@pytest.mark.parametrize(
+    "inner",
+    [
+        template_of(a=RANDOM, b=for_test(value={"if": [False, "b", NOT_TOLD]})),
+        template_of(a=RANDOM) | {"outputs": {"o": {"value": NOT_TOLD, "condition": True}}},
+        template_of(a=resource("n.yaml", n=1), b=for_test(value=NOT_TOLD)),
+    ],
+)
+def test_attributes_that_are_needed_and_not_told(site: StackSite, inner: dict[str, Any]) -> None:
+    reply = site.stack("POST", "/stacks", {"stack_name": "one", **around(inner)})
+    assert "The Referenced Attribute (a address) is incorrect" in reply.body["explanation"]
