@@ -31,7 +31,7 @@ PSEUDO = ("OS::stack_name", "OS::stack_id", "OS::project_id")
 TRUE, FALSE = ("t", "true", "on", "y", "yes", "1"), ("f", "false", "off", "n", "no", "0")
 
 
-def checked(template: Template) -> None:
+def checked(template: Template, defaults: Collection[str] = ()) -> None:
     """Raise TemplateFault for a parameter that is not declared as it must be."""
     for name, schema in template.parameters.items():
         place = f"parameters.{name}"
@@ -51,7 +51,8 @@ def checked(template: Template) -> None:
             for part, given in constraint.items():
                 if why := _against(template, kind, part, given, place):
                     raise TemplateFault(why, place, kind="InvalidSchemaError")
-        if not is_missing(schema, schema.get("default")):
+        # one of the environment takes its place
+        if name not in defaults and not is_missing(schema, schema.get("default")):
             converted(schema, schema["default"], f"{place}.default")
 
 
@@ -74,9 +75,11 @@ def _against(template: Template, kind: str, part: str, given: Any, place: str) -
             if part == "length" and any(one % 1 for one in found):
                 return "a length is a whole number"
         case "modulo":
-            step, offset = map(section(given, place).get, ("step", "offset"))
-            if not (isinstance(step, int) and isinstance(offset, int) and len(given) == 2):
+            if section(given, place).keys() != {"step", "offset"} or any(
+                one % 1 for one in _steps(given, place)
+            ):
                 return "a modulo has a step and an offset, both whole numbers, and nothing else"
+            step, offset = _steps(given, place)
             if not step or offset % step != offset:
                 return "the offset must be from 0 to before the step"
     return ""
@@ -181,6 +184,10 @@ def ends(span: Mapping[str, Any], place: str) -> list[Any]:
     return [one if one is None else _typed("number", one, place) for one in both]
 
 
+def _steps(modulo: Mapping[str, Any], place: str) -> list[Any]:
+    return [_typed("number", modulo[part], place) for part in ("step", "offset")]
+
+
 def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, place: str) -> None:
     """Raise TemplateFault when a value does not keep one constraint; a `custom_constraint` is for `stackd.constraints`."""
     told = constraint.get("description")
@@ -206,7 +213,7 @@ def _constrain(kind: str, constraint: Mapping[str, Any], value: Any, place: str)
         low, high = ends(span, place)
         if len(value) < (low or 0) or (high is not None and len(value) > high):
             raise refuse(f"length ({len(value)}) is out of range (min: {low}, max: {high})")
-    if (modulo := constraint.get("modulo")) and value % modulo["step"] != modulo["offset"]:
-        raise refuse(
-            f"{value} is not a multiple of {modulo['step']} with an offset of {modulo['offset']}"
-        )
+    if modulo := constraint.get("modulo"):
+        step, offset = _steps(modulo, place)
+        if value % step != offset:
+            raise refuse(f"{value} is not a multiple of {step} with an offset of {offset}")

@@ -209,8 +209,8 @@ class Design:
         self.region, self.restored = wanted.region, wanted.restored
         self.known: dict[str, Known] = {}
         self._files, self._facade = wanted.files, wanted.facade
-        parameters.checked(self.template)
         given, defaults = wanted.environment.parameters, wanted.environment.parameter_defaults
+        parameters.checked(self.template, defaults)
         self.parameters = parameters.values(self.template, given, defaults, unknown)
         self._facts = facts_in(self.version, facts, wanted.region)
         self._imports, self.imported_names = wanted.imports, set[str]()

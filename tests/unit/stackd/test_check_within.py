@@ -210,3 +210,22 @@ def test_attributes_that_heat_lets_pass(site: StackSite, inner: dict[str, Any]) 
 def test_attributes_that_are_needed_and_not_told(site: StackSite, inner: dict[str, Any]) -> None:
     reply = site.stack("POST", "/stacks", {"stack_name": "one", **around(inner)})
     assert "The Referenced Attribute (a address) is incorrect" in reply.body["explanation"]
+
+
+def telling(kind: str, **schema: Any) -> dict[str, Any]:
+    """A template that tells its one parameter."""
+    return template_of({"p": {"get_param": "p"}}) | {"parameters": {"p": {"type": kind, **schema}}}
+
+
+def test_a_default_of_the_environment_hides_a_wrong_one(site: StackSite) -> None:
+    inner = telling("string", default="", constraints=[{"length": {"min": 1}}])
+    site.make(**around(inner), environment={"parameter_defaults": {"p": "key"}})
+    assert site.told() == {"all": {"p": "key"}}
+
+
+@pytest.mark.parametrize("step", ["2", 2.0])
+def test_a_modulo_may_be_written_as_any_number(site: StackSite, step: Any) -> None:
+    inner = telling("number", constraints=[{"modulo": {"step": step, "offset": "1"}}])
+    reply = site.stack("POST", "/stacks", {"stack_name": "one", **around(inner, p=4)})
+    assert "4 is not a multiple" in reply.body["explanation"]
+    assert site.make(**around(inner, p=3))["stack_status"] == "CREATE_COMPLETE"
