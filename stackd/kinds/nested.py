@@ -34,6 +34,7 @@ POLICY = "OS::update_policy"  # another: how many members of a group are made or
 MEMBER = {"type": NEEDED_TEXT, "properties": Property("map"), "metadata": Property("map")}
 SIZES = ("count", "index_var", "min_size", "max_size", "desired_capacity")  # what `members` asks
 MEMBERSHIP = ("size", "gone")  # in a group's data: who is in it, besides what its template says
+EMPTY = {"number": 0, "boolean": False, "json": "{}"}  # values of parameters, where that is not ""
 ROLLING, BATCH = "rolling_update", "batch_create"
 BATCHES = Property(
     "map",
@@ -315,7 +316,7 @@ class File(Nested):
         return self.wanted(task) if task.properties else None
 
     def given(self, task: Task) -> dict[str, Any]:
-        """Values of its parameters."""
+        """Values of its parameters, but for nulls."""
         return {
             key: one
             for key, one in task.properties.items()
@@ -323,8 +324,15 @@ class File(Nested):
         }
 
     def wanted(self, task: Task) -> Wanted:
-        """The file's template."""
-        return self._inside(task, loaded(self.text(task)), self.given(task))
+        """The file's template. As in Heat, null is a parameter's default, or else its empty value."""
+        template, given = loaded(self.text(task)), self.given(task)
+        if nulls := [key for key, one in task.properties.items() if one is None]:
+            declared = parsed(template).parameters
+            defaults = stacks.wanted_of(task.stack["wanted"]).environment.parameter_defaults
+            for key in nulls:
+                if key in declared and defaults.get(key, declared[key].get("default")) is None:
+                    given[key] = EMPTY.get(str(declared[key].get("type")), "")
+        return self._inside(task, template, given)
 
     def reference(self, row: Row) -> Any:
         """What its output OS::stack_id says, or the stack's own id."""

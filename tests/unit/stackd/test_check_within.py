@@ -229,3 +229,21 @@ def test_a_modulo_may_be_written_as_any_number(site: StackSite, step: Any) -> No
     reply = site.stack("POST", "/stacks", {"stack_name": "one", **around(inner, p=4)})
     assert "4 is not a multiple" in reply.body["explanation"]
     assert site.make(**around(inner, p=3))["stack_status"] == "CREATE_COMPLETE"
+
+
+@pytest.mark.parametrize(
+    ("inner", "value"),
+    [
+        (telling("string"), ""),
+        (telling("number"), 0),
+        (telling("boolean"), False),
+        (telling("json"), {}),
+        (telling("comma_delimited_list"), []),
+        (telling("string", default="usual"), "usual"),
+    ],
+)
+def test_null_is_the_default_or_empty(site: StackSite, inner: dict[str, Any], value: Any) -> None:
+    asked = around(inner, p={"get_attr": ["none", "address"]})
+    asked["template"]["resources"]["none"] = resource("OS::Heat::None")
+    site.make(**asked)
+    assert site.told() == {"all": {"p": value}}
