@@ -62,14 +62,20 @@ class Environment(msgspec.Struct, frozen=True):
             for hook in _listed(one, key)
         }
 
-    def within(self, name: str) -> dict[str, Any]:
-        """The registry of the stack that a resource is: what is said below its name is said of its resources."""
+    def within(self, name: str, target: str) -> dict[str, Any]:
+        """The registry of the stack that a resource is: what is said below its name is said of its resources.
+
+        In a template that stands for a type, that is the type itself again.
+        """
         own = section(self.resource_registry.get("resources"), "resource_registry.resources")
         inner: dict[str, Any] = {}
         for pattern, one in own.items():
             if fnmatch.fnmatchcase(name, pattern) and isinstance(one, dict):
                 inner |= {key: value for key, value in one.items() if isinstance(value, dict)}
-        return {**self.resource_registry, "resources": inner}
+        kept = self.resource_registry
+        if is_template(target):
+            kept = {key: one for key, one in kept.items() if one != target}
+        return {**kept, "resources": inner}
 
 
 def _listed(one: Mapping[str, Any], key: str) -> list[str]:

@@ -228,7 +228,7 @@ class Nested(Kind):
 
     def _inside(self, task: Task, template: dict[str, Any], parameters: dict[str, Any]) -> Wanted:
         above = stacks.wanted_of(task.stack["wanted"])
-        registry = above.environment.within(task.row["name"])
+        registry = above.environment.within(task.row["name"], task.row["kind"])
         environment = Environment(parameters, above.environment.parameter_defaults, registry)
         return Wanted(
             template,

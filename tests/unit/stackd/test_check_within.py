@@ -247,3 +247,13 @@ def test_null_is_the_default_or_empty(site: StackSite, inner: dict[str, Any], va
     asked["template"]["resources"]["none"] = resource("OS::Heat::None")
     site.make(**asked)
     assert site.told() == {"all": {"p": value}}
+
+
+def test_a_template_may_use_the_type_that_it_stands_for(site: StackSite) -> None:
+    kind, asked = "OS::Heat::RandomString", {"value": {"get_attr": ["it", "value"]}}
+    site.make(
+        template_of(asked, it=resource(kind)),
+        files={"short.yaml": json.dumps(template_of(asked, it=resource(kind, length=3)))},
+        environment={"resource_registry": {kind: "short.yaml"}},
+    )
+    assert len(site.told()["value"]) == 3
