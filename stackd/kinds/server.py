@@ -201,7 +201,7 @@ class Server(ApiKind):
         if given["image"]:
             body["imageRef"] = await image(task, given["image"])
         for name in ("key_name", "availability_zone", "config_drive"):
-            if given[name] is not None:
+            if given[name] not in {None, ""}:  # which templates have as a default
                 body[name] = given[name]
         for name, theirs in (("admin_pass", "adminPass"), ("diskConfig", "OS-DCF:diskConfig")):
             if given[name]:

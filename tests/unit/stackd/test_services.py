@@ -399,3 +399,8 @@ def test_what_a_template_leaves_unsaid_comes_in_the_right_order(site: StackSite)
     assert ask(site, path)["router"]["routes"] == routes
     assert site.delete() == "DELETE_COMPLETE"
     site.admin("DELETE", f"/networks/{outside}", prefix="/network/v2.0")
+
+
+def test_an_empty_zone_or_key_is_none(site: StackSite) -> None:
+    made = site.make(template_of(it=server(availability_zone="", key_name="")))
+    assert made["stack_status"] == "CREATE_COMPLETE", made["stack_status_reason"]
