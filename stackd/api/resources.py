@@ -261,6 +261,10 @@ class Resources:
             names = sa.select(*stacks.TABLE.c["id", "name", "project_id"])
             owners = await rows.rows(db, names.where(stacks.TABLE.c.id.in_(tree)))
         by_id = {one["id"]: one for one in owners}
+        for row in several:  # Heat's client finds the path to a stack within by its name here
+            begins = (row["action"], row["status"]) == (stacks.CREATE, stacks.IN_PROGRESS)
+            if begins and row["physical_id"] != row["stack_id"] and row["physical_id"] in by_id:
+                row["physical_id"] = by_id[row["physical_id"]]["name"]
         more = [{"href": view.url(call, root), "rel": "root_stack"}] if depth else []
         return {"events": [view.event(call, by_id[row["stack_id"]], row, *more) for row in several]}
 

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import json
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
+from heatclient.common.utils import EventLogContext
 
 from tests.stack_site import StackSite, for_test, resource, slow, template_of
 
@@ -76,3 +78,10 @@ def test_who_follows_misses_nothing(site: StackSite) -> None:
 def test_what_means_nothing_is_refused(site: StackSite, query: str) -> None:
     site.make(template_of())
     assert site.stack("GET", f"{site.path()}/events?{query}").status == 400
+
+
+def test_heats_client_tells_the_whole_path(site: StackSite) -> None:
+    site.make(template(2), files=FILES)
+    log, told = EventLogContext(), events(site, "nested_depth=2")
+    paths = [log.build_resource_name(SimpleNamespace(**one)) for one in told]
+    assert {"one.group.0.leaf", "one.group.1.leaf"} <= set(paths)
