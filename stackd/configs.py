@@ -16,7 +16,7 @@ from stackd.tables import config
 
 TABLE = config.config
 CONFIGS_MAX = 1000  # of a project
-CONFIG_BYTES_MAX = 256 << 10
+CONFIG_BYTES_MAX = 512 << 10  # as a template: those of Magnum have more than half of it
 
 
 def new_row(service: Service, project_id: str, name: str) -> Row:
