@@ -35,56 +35,66 @@ CONDITIONS = ("conditions", "Conditions", "condition")
 IFS = ("if", "Fn::If")
 
 
-def check_all(
-    service: Service, stack: Row, design: Design, borne: Collection[str] = ()
-) -> dict[str, str]:
-    """The same as `kinds.table.check`, with all that is within. Raises TemplateFault.
+def check_all(service: Service, stack: Row, design: Design) -> None:
+    """The same as `kinds.table.check`, with all that is within. Raises TemplateFault."""
+    _Judge(service, stack).check(stack, design, 0)
 
-    A validation, which is who bears anything, ends as Heat's does: that reads the templates which this one names, and looks no further. What
-    is wrong beyond is told.
+
+def validate(
+    service: Service, stack: Row, design: Design, borne: Collection[str]
+) -> dict[str, str]:
+    """The same as far as Heat's validation looks: the files that it names are templates, with parameters of the names that they are given.
+
+    Returns and raises as `kinds.table.check` does.
     """
-    return _Judge(service, stack, borne).faults(stack, design, 0)
+    found = check(design, borne)
+    template_in = functools.cache(lambda text: parsed(loaded(text)))
+    for place, kind, task in _within(service, stack, design, but=found):
+        if isinstance(kind, File):
+            try:
+                template = template_in(kind.text(task))
+                parameters.values(template, kind.given(task), {}, unknown=template.parameters)
+            except TemplateFault as error:
+                raise _at(place, error) from None
+    return found
+
+
+def _within(
+    service: Service, stack: Row, design: Design, but: Collection[str] = ()
+) -> Iterator[tuple[str, Nested, Task]]:
+    """Resources that are stacks, with their places."""
+    design.afresh(design.evaluate)
+    for name, one in design.resources.items():
+        target = design.environment.type_of(name, one.type)
+        if name in but or not isinstance(kind_of(target, name), Nested):
+            continue
+        _, kind, properties = properties_of(design, name)
+        assert isinstance(kind, Nested), "external_id is refused for it"
+        row: Row = {"id": NOBODY, "name": name, "kind": target, "physical_id": None, "data": {}}
+        place = f"resources.{name}<{target if isinstance(kind, File) else 'nested_stack'}>"
+        yield place, kind, Task(service, stack, row, properties)
 
 
 class _Judge:
-    def __init__(self, service: Service, stack: Row, borne: Collection[str]) -> None:
-        self._service, self._borne = service, borne
-        self._files = stack["wanted"]["files"]
+    def __init__(self, service: Service, stack: Row) -> None:
+        self._service, self._files = service, stack["wanted"]["files"]
         read_chars = sum(map(len, self._files.values())) + weight(stack["wanted"]["environment"])
         self._stacks_left = min(STACKS_MAX, READ_CHARS_MAX // read_chars)
         self._resources_left, self._chars_left = RESOURCES_MAX, CHARS_MAX
         self._evaluate = Expressions(EXPRESSIONS_S)
-        self._template_in = functools.cache(lambda text: parsed(loaded(text)))
 
-    def faults(self, stack: Row, design: Design, depth: int) -> dict[str, str]:
-        """Those that are borne, by the names of resources. Raises TemplateFault for others."""
-        found = check(design, self._borne, is_within=bool(depth))
+    def check(self, stack: Row, design: Design, depth: int) -> None:
+        """Raise TemplateFault for the first that is found."""
+        check(design, is_within=bool(depth))
         self._chars_left -= design.made_chars if depth else 0
-        design.afresh(design.evaluate)
-        for name, one in design.resources.items():
-            target = design.environment.type_of(name, one.type)
-            if name in found or not isinstance(kind_of(target, name), Nested):
-                continue
-            _, kind, properties = properties_of(design, name)
-            assert isinstance(kind, Nested), "external_id is refused for it"
-            row: Row = {"id": NOBODY, "name": name, "kind": target, "physical_id": None, "data": {}}
-            place = f"resources.{name}<{target if isinstance(kind, File) else 'nested_stack'}>"
-            task, is_told = Task(self._service, stack, row, properties), False
+        for place, kind, task in _within(self._service, stack, design):
             try:
-                if self._borne and not depth and isinstance(kind, File):
-                    self._check_names(kind, task)
-                is_told = bool(self._borne)
-                if told := self._look_into(kind, task, depth + 1):
-                    found[name] = _at(place, next(iter(told.values())))
+                self._look_into(kind, task, depth + 1)
             except Refused as error:
-                if self._evaluate.is_spent:  # each has its own time when it is made
-                    continue
-                if not is_told:
-                    raise TemplateFault(_at(place, error.message), kind=error.code) from None
-                found[name] = _at(place, error.message)
-        return found
+                if not self._evaluate.is_spent:  # each has its own time when it is made
+                    raise _at(place, error) from None
 
-    def _look_into(self, kind: Nested, task: Task, depth: int) -> dict[str, str]:
+    def _look_into(self, kind: Nested, task: Task, depth: int) -> None:
         if depth > stacks.DEPTH_MAX:
             text = f"Recursion depth exceeds {stacks.DEPTH_MAX}."
             raise TemplateFault(text, kind="RequestLimitExceeded")
@@ -92,10 +102,10 @@ class _Judge:
             kind.text(task)
         left = min(self._stacks_left, self._resources_left, self._chars_left)
         if left <= 0 or self._evaluate.is_spent:
-            return {}
+            return
         wanted = kind.sample(task)
         if wanted is None:
-            return {}
+            return
         self._stacks_left -= 1
         self._chars_left -= weight(wanted.template)
         wanted = msgspec.structs.replace(wanted, template=_asking_later(wanted.template))
@@ -103,7 +113,7 @@ class _Judge:
         later = {name for name, one in given.items() if has_unknown(one)}
         if not {*later, LATER}.isdisjoint(_asked_by_conditions(wanted.template)):
             parsed(wanted.template)
-            return {}  # nobody knows yet what is in it
+            return  # nobody knows yet what is in it
         environment = msgspec.structs.replace(
             wanted.environment, parameters=given | dict.fromkeys(later, "")
         )
@@ -112,12 +122,7 @@ class _Judge:
         facts = {**stacks.facts_of(inner), LATER: UNKNOWN}
         design = Design(wanted, facts, evaluate=self._evaluate, unknown=later)
         self._resources_left -= len(design.template.resources)
-        return self.faults(inner, design, depth)
-
-    def _check_names(self, kind: File, task: Task) -> None:
-        """Raise TemplateFault unless the file is a template with parameters of the names that it is given."""
-        template = self._template_in(kind.text(task))
-        parameters.values(template, kind.given(task), {}, unknown=template.parameters)
+        self.check(inner, design, depth)
 
 
 def _asking_later(value: Any) -> Any:
@@ -135,9 +140,10 @@ def _as_kept(wanted: Wanted) -> Row:
     return {**msgspec.structs.asdict(wanted), "environment": environment}
 
 
-def _at(place: str, message: str) -> str:
+def _at(place: str, error: Refused) -> TemplateFault:
     """A path goes on where there is one, as in Heat."""
-    return f"{place}{'.' if message.startswith(('resources.', 'outputs.')) else ': '}{message}"
+    between = "." if error.message.startswith(("resources.", "outputs.")) else ": "
+    return TemplateFault(f"{place}{between}{error.message}", kind=error.code)
 
 
 def _asked_by_conditions(raw: Any, *, is_within: bool = False) -> Iterator[str]:

@@ -13,10 +13,9 @@ from core.api.route import Route
 from core.api.shape import plain_object
 from core.columns import NAME_CHARS
 from core.rows import Row
-from stackd import constraints, sources, stacks
+from stackd import check_within, constraints, sources, stacks
 from stackd.api.finding import own, whose
 from stackd.api.stacks import BODY_BYTES_MAX, plainly
-from stackd.check_within import check_all
 from stackd.cloudformation.template import VERSIONS as AMAZON_VERSIONS
 from stackd.configs import time_text
 from stackd.expressions import Expressions
@@ -126,7 +125,7 @@ class Language:
             facts = stacks.facts_of(facts_row)
             design = Design(wanted, facts, evaluate=Expressions(), unknown=unknown)
             stack = {**facts_row, "wanted": msgspec.to_builtins(wanted)}
-            warnings = check_all(self._service, stack, design, borne)
+            warnings = check_within.validate(self._service, stack, design, borne)
         except TemplateFault as error:
             raise invalid(error) from None
         asked = wanted.environment

@@ -184,7 +184,7 @@ async def outer_network(task: Task) -> str:
 
 async def default_network(task: Task) -> str | None:
     """What stands for Amazon's default VPC: the one network for the project's servers that no stack has made, if there is just one."""
-    found = {}
+    found: dict[str, Row] = {}
     for whose in (f"project_id={task.stack['project_id']}", "shared=true"):
         asked = f"{BASE}/networks?{whose}&router:external=false&admin_state_up=true"
         found |= {one["id"]: one for one in (await task.ask("GET", asked))["networks"]}

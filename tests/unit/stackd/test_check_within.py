@@ -78,7 +78,7 @@ def test_it_is_refused_with_its_place(site: StackSite, it: Any, words: str) -> N
     if it["type"] == "no.yaml":
         assert words in judged["explanation"]
     else:  # Heat's validation does not look so far
-        assert words in judged["Warnings"][0]
+        assert judged.keys() == {"Description", "Parameters", "Environment"}
 
 
 @pytest.mark.parametrize(
@@ -130,11 +130,11 @@ def test_what_may_be_right_is_made(site: StackSite, it: Any) -> None:
         (group(resource("OS::Neutron::Pool")), IN_GROUP),
     ],
 )
-def test_what_heat_finds_valid_is_a_warning(site: StackSite, it: Any, words: str) -> None:
-    (warning,) = site.stack("POST", "/validate", body(it)).body["Warnings"]
+def test_what_heat_finds_valid_and_cannot_make(site: StackSite, it: Any, words: str) -> None:
+    assert site.stack("POST", "/validate", body(it)).status == 200
     refused = site.stack("POST", "/stacks", {"stack_name": "one", **body(it)})
-    assert (refused.status, refused.body["explanation"]) == (400, warning)
-    assert words in warning
+    assert refused.status == 400
+    assert words in refused.body["explanation"]
 
 
 def test_only_so_many_stacks_are_looked_into(site: StackSite) -> None:
@@ -144,11 +144,10 @@ def test_only_so_many_stacks_are_looked_into(site: StackSite) -> None:
         several = {f"r{at}": resource(f"{level + 1}.yaml") for at in range(50)}
         files[f"{level}.yaml"] = json.dumps(template_of(**several))
     assert check_within.STACKS_MAX < 50**2
-    for last, status in (("typo.yaml", 200), ("no.yaml", 400)):
+    for last, status in (("no.yaml", 400), ("typo.yaml", 201)):
         template = template_of(a=resource("0.yaml"), z=resource(last))
-        assert (
-            site.stack("POST", "/validate", {"template": template, "files": files}).status == status
-        )
+        asked = {"stack_name": "one", "template": template, "files": files}
+        assert site.stack("POST", "/stacks", asked).status == status
 
 
 def test_groups_that_are_known_later_may_be_none(site: StackSite) -> None:
@@ -164,10 +163,7 @@ def test_groups_that_are_known_later_may_be_none(site: StackSite) -> None:
     assert made["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_a_file_is_read_only_so_often_however_many_name_it(
-    site: StackSite, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(check_within, "STACKS_MAX", 0)
+def test_a_file_is_read_only_so_often_however_many_name_it(site: StackSite) -> None:
     files = {f"{at}.yaml": json.dumps(template_of({"own": at})) for at in range(10)}
     several = {f"r{at}": resource(f"{at % 10}.yaml") for at in range(100)}
     template = template_of({name: {"get_attr": [name, "own"]} for name in several}, **several)
