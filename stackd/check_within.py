@@ -70,7 +70,8 @@ def _within(
             continue
         _, kind, properties = properties_of(design, name)
         assert isinstance(kind, Nested), "external_id is refused for it"
-        row: Row = {"id": NOBODY, "name": name, "kind": target, "physical_id": None, "data": {}}
+        row: Row = {"id": NOBODY, "name": name, "type": one.type, "kind": target}
+        row |= {"physical_id": None, "data": {}}
         place = f"resources.{name}<{target if isinstance(kind, File) else 'nested_stack'}>"
         yield place, kind, Task(service, stack, row, properties)
 

@@ -20,7 +20,7 @@ import sqlalchemy as sa
 from core import rows
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.rows import Row
-from stackd import exports, snapshots, stacks
+from stackd import exports, restoration, snapshots, stacks
 from stackd.cloudformation import change_sets
 from stackd.expressions import Expressions
 from stackd.fault import ODD, TemplateFault
@@ -28,6 +28,7 @@ from stackd.functions import UNKNOWN
 from stackd.kinds.kind import Kind, NeedsAdmin, Task
 from stackd.kinds.table import check_external, fate, is_broken, kind_of, properties_of
 from stackd.look import Look, failure
+from stackd.restoration import MARK
 from stackd.rights import admins_of
 from stackd.round import ROUNDS, Round, drift, is_there
 from stackd.service import Service
@@ -221,19 +222,21 @@ class Change(Look):
             is_new = row is None or row["physical_id"] is None
             if is_new and await self._is_held("pre-create", fresh, row):
                 return
-            is_same, changes = False, dict[str, str]()
+            is_same, changes, said = False, dict[str, str](), design.restored(name)
             if row is not None:
                 live = await drift(design, self._task(row), target)
-                is_same, changes = fate(row, target, properties, live)
+                is_same, changes = fate(row, target, properties, live, said)
             if not is_new and await self._is_held("pre-update", fresh, row):  # changed or not
                 return
             if not is_new and (action := design.restricted(name, changes, is_same=is_same)):
                 text = f"ResourceActionRestricted: {action} is restricted for resource."
                 raise Refused("ResourceActionRestricted", text)
             if row is not None and is_same:
-                await self._update(kind, row, fresh, properties, changes)
+                owed = said if restoration.is_owed(said, row) else {}
+                await self._update(kind, row, fresh, changes, owed)
             elif row is None or await self._gives_room(row):
-                await self._create(kind, fresh, row)
+                fresh["data"] = {MARK: design.restoring["mark"]} if design.restoring else {}
+                await self._create(kind, fresh, row, restoration.made_of(said, properties))
         except NotFound as error:
             if row is None or not await self._has_gone(row):
                 await self._refused(fresh, row, error.message)
@@ -323,9 +326,11 @@ class Change(Look):
             return True
         return False
 
-    async def _create(self, kind: Kind, fresh: Row, before: Row | None) -> None:
+    async def _create(
+        self, kind: Kind, fresh: Row, before: Row | None, asked: Mapping[str, Any]
+    ) -> None:
         """Another service's thing, its row, and the leave of the one before, in one transaction."""
-        task = self._task(fresh)
+        task = Task(self._service, self._stack, fresh, asked)
         await kind.prepare(task)
         async with self.writing() as db:
             if await rows.count(db, RESOURCES, self._in_tree()) >= ROWS_MAX:
@@ -356,18 +361,14 @@ class Change(Look):
         self._done = True
 
     async def _update(
-        self,
-        kind: Kind,
-        row: Row,
-        fresh: Row,
-        properties: dict[str, Any],
-        changes: Mapping[str, str],
+        self, kind: Kind, row: Row, fresh: Row, changes: Mapping[str, str], owed: Row
     ) -> None:
-        """Change it in place; nothing may be all. What a change has failed of is asked again."""
+        """Change it in place, and overwrite it if a restoration has `owed` that; nothing may be all. What a change has failed of is asked again."""
         kept = {"revision", "deletion_policy", "metadata", "needs"}
         if kind.for_admins and not admins_of(self._stack):
             kept -= {"deletion_policy"}  # who could not remove it does not say when it goes
-        columns = {name: fresh[name] for name in kept} | {"properties": properties}
+        columns = {name: fresh[name] for name in (*kept, "properties")}
+        properties = restoration.made_of(owed, fresh["properties"])
         is_due, more = bool(changes) or row["status"] == FAILED, dict[str, Any]()
         if is_due:
             more = await kind.fetch(Task(self._service, self._stack, row, properties))
@@ -377,6 +378,7 @@ class Change(Look):
             task.data |= more
             if is_due:
                 await kind.update(task, {name: properties.get(name) for name in changes})
+                task.data |= {MARK: owed["mark"]} if owed else {}
                 columns |= {"action": UPDATE, "status": IN_PROGRESS, "data": task.data}
                 columns |= {name: fresh[name] for name in ("updated_us", "reason")}
             await rows.update(db, RESOURCES, row["id"], columns)
@@ -577,7 +579,11 @@ class Change(Look):
         if taken:
             await self._conclude(FAILED, taken)
         else:
-            await self._conclude(COMPLETE, f"Stack {action} completed successfully")
+            text = f"Stack {action} completed successfully"
+            async with self.writing() as db:
+                if design.restoring:
+                    await snapshots.end_restoration(db, self._stack["id"])
+                await self._conclude(COMPLETE, text)
 
     async def _end_removal(self) -> None:
         """Nothing is left in it."""

@@ -12,17 +12,11 @@ from core.database import Connection
 from core.rows import Row
 from stackd import exports, rights, stacks
 from stackd.fault import TemplateFault
+from stackd.restoration import HELD
 from stackd.service import Service
 from stackd.template import loaded, measure, section
 
 PARTS = ("template", "environment", "files")
-HELD = "snapshot"  # in a resource's data: what the last snapshot has made of it
-
-
-def made_of(held: Row, properties: Mapping[str, Any]) -> dict[str, Any]:
-    """Properties of a resource that is made of its image or backup. Pure."""
-    kept = {key: value for key, value in properties.items() if key not in held["instead_of"]}
-    return {**kept, held["property"]: held["id"]}
 
 
 async def told(db: Connection, row: Row) -> Row:

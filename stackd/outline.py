@@ -54,7 +54,8 @@ def within(service: Service, stack: Row, design: Design, name: str) -> tuple[Row
     target, kind, properties = properties_of(design, name)
     if not isinstance(kind, Nested):
         return None
-    row: Row = {"id": NOBODY, "name": name, "kind": target, "physical_id": None, "data": {}}
+    row: Row = {"id": NOBODY, "name": name, "type": design.resources[name].type, "kind": target}
+    row |= {"physical_id": None, "data": {}}
     try:
         wanted = kind.wanted(Task(service, stack, row, shown(properties)))
         files = stacks.wanted_of(stack["wanted"]).files

@@ -67,7 +67,7 @@ def steps(
             continue
         check_external(target, row)
         told |= {"physical_resource_id": row["physical_id"], "resource_id": row["id"]}
-        is_same, other = fate(row, target, after, live.get(row["id"], {}))
+        is_same, other = fate(row, target, after, live.get(row["id"], {}), design.restored(name))
         if row["physical_id"] and (action := design.restricted(name, other, is_same=is_same)):
             told["restricted"] = action  # the update fails there
         if not is_same:

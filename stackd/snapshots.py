@@ -1,4 +1,4 @@
-"""Rows of snapshots: begun with their stack's action, ended with it, and what a stack is to be to have one back.
+"""Rows of snapshots: begun with their stack's action, ended with it, and what becomes of their restorations.
 
 What is made of a resource, an image or a backup, is noted with the resource (`HELD`) and belongs to the one snapshot that was being taken.
 """
@@ -6,9 +6,7 @@ What is made of a resource, an image or a backup, is noted with the resource (`H
 from __future__ import annotations
 
 import contextlib
-import copy
 from collections.abc import Iterator
-from typing import Any
 
 import sqlalchemy as sa
 
@@ -16,12 +14,11 @@ from core import rows
 from core.database import Connection
 from core.errors import NotFound
 from core.rows import Row
-from stackd import handover, room, stacks
+from stackd import handover, restoration, room, stacks
 from stackd.fault import StackFault
-from stackd.handover import HELD
 from stackd.kinds.kind import Task
-from stackd.kinds.nested import MEMBERSHIP
-from stackd.languages import dialect_of, parsed
+from stackd.kinds.table import is_broken
+from stackd.restoration import HELD, MARK
 from stackd.service import Service
 from stackd.tables import snapshot
 
@@ -90,19 +87,30 @@ async def remove(db: Connection, service: Service, stack: Row, row: Row) -> None
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
 
-async def outdate(db: Connection, stack: Row, row: Row) -> None:
-    """What has been made of a snapshot before was written to since: its properties must not say that it is what a restoration asks for."""
-    sources = {held["id"]: held["property"] for _, held in _held(row["data"]["resources"])}
-    table = stacks.RESOURCES
-    inside = table.c.stack_id.in_(stacks.tree(stack["id"]))
-    for one in await rows.rows(db, sa.select(*table.c["id", "properties"]).where(inside)):
-        given = one["properties"]
-        if since := {
-            name: f"{given[name]}, changed since"
-            for name in set(sources.values())
-            if isinstance(given.get(name), str) and sources.get(given[name]) == name
-        }:
-            await rows.update(db, table, one["id"], {"properties": given | since})
+async def end_restoration(db: Connection, stack_id: str) -> None:
+    """Nothing in a stack, or within it, is made of a snapshot from now on."""
+    table = stacks.TABLE
+    every = sa.select(*table.c["id", "wanted"]).where(table.c.id.in_(stacks.tree(stack_id)))
+    for one in await rows.rows(db, every):
+        if restoration.of(one["wanted"]):
+            await rows.update(db, table, one["id"], {"wanted": {**one["wanted"], "restoring": {}}})
+
+
+async def take_back(db: Connection, stack_id: str, mark: str | None = None) -> None:
+    """What a restoration has replaced, and is there still, takes its place again: of all that has a mark, or else of all that was never ready."""
+    table, former = stacks.RESOURCES, dict[tuple[str, str], Row]()
+    every = table.select().where(table.c.stack_id.in_(stacks.tree(stack_id)))
+    held = await rows.rows(db, every.order_by(table.c.created_us, table.c.id))
+    for old in held:
+        if old["replaced"] and old["action"] != stacks.DELETE and not is_broken(old):
+            former.setdefault((old["stack_id"], old["name"]), old)
+    for new in held:
+        place = new["stack_id"], new["name"]
+        is_made = not new["replaced"] and new["action"] == stacks.CREATE and MARK in new["data"]
+        if is_made and place in former:
+            goes = new["status"] != stacks.COMPLETE or new["data"][MARK] == mark
+            await rows.update(db, table, new["id"], {"replaced": goes})
+            await rows.update(db, table, former[place]["id"], {"replaced": not goes})
 
 
 def _held(resources: Row) -> Iterator[tuple[str, Row]]:
@@ -111,39 +119,3 @@ def _held(resources: Row) -> Iterator[tuple[str, Row]]:
         if held := one["resource_data"].get(HELD):
             yield name, held
         yield from _held(one.get("resources") or {})
-
-
-def wanted(row: Row, mark: str) -> dict[str, Any]:
-    """What a stack is to be to be as it was: its template then, with resources made of their images and backups. Pure.
-
-    Many stacks within may be of one template, so for these that is said beside it; so it is where all properties are one function.
-    `mark` tells this time from others. Raises TemplateFault.
-    """
-    found: dict[str, Any] = copy.deepcopy({name: row["data"][name] for name in handover.PARTS})
-    within, functions = {}, dialect_of(parsed(found["template"]).version).functions
-    for name, one in row["data"]["resources"].items():
-        held = one["resource_data"].get(HELD)
-        definition = found["template"]["resources"][name] if held else {}
-        given = definition.get("properties") or {}
-        if held and not (len(given) == 1 and given.keys() <= functions.keys()):
-            definition["properties"] = handover.made_of(held, given)
-        else:
-            within[name] = one
-    return {**found, "restored": _restored(within, mark)}
-
-
-def _restored(resources: Row, mark: str) -> Row:
-    """By their names: what each is made of; of a stack the same of all in it, and of a group who was in it."""
-    found = {}
-    for name, one in resources.items():
-        data = one["resource_data"]
-        if HELD in data:
-            found[name] = {"type": one["type"], HELD: data[HELD]}
-        elif "resources" in one:
-            found[name] = {
-                "type": one["type"],
-                "mark": mark,
-                "data": {key: data[key] for key in MEMBERSHIP if key in data},
-                "resources": _restored(one["resources"], mark),
-            }
-    return found

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from core.rows import Row
-from stackd import parameters
+from stackd import parameters, restoration
 from stackd.environment import Environment, is_template, merged
 from stackd.fault import ODD, TemplateFault
 from stackd.functions import (
@@ -69,7 +69,7 @@ class Wanted(msgspec.Struct, frozen=True):
         0  # of a group: after a member was made or changed, before those that wait for it
     )
     facade: dict[str, Any] = {}  # of the resource that it is in the stack around it
-    restored: dict[str, Any] = {}  # what a snapshot says of its resources: see `stackd.snapshots`
+    restoring: dict[str, Any] = {}  # until it is complete: see `stackd.restoration`
 
 
 def received(body: Mapping[str, Any], former: Wanted | None = None) -> Wanted:
@@ -102,10 +102,7 @@ def received(body: Mapping[str, Any], former: Wanted | None = None) -> Wanted:
         )
     environment = msgspec.structs.replace(environment, parameters=own)
     converge = bool(body.get("converge"))
-    found = Wanted(dict(template or {}), environment, files, converge=converge)
-    if former is not None and (found.template, files) == (former.template, former.files):
-        return msgspec.structs.replace(found, restored=former.restored)
-    return found
+    return Wanted(dict(template or {}), environment, files, converge=converge)
 
 
 def _types(
@@ -206,7 +203,7 @@ class Design:
         self.version = self.template.version
         self.environment, self.converges = wanted.environment, wanted.converge
         self._secrets = wanted.secrets
-        self.region, self.restored = wanted.region, wanted.restored
+        self.region, self.restoring = wanted.region, wanted.restoring
         self.known: dict[str, Known] = {}
         self._files, self._facade = wanted.files, wanted.facade
         given, defaults = wanted.environment.parameters, wanted.environment.parameter_defaults
@@ -294,6 +291,10 @@ class Design:
         """What is to be done with a resource that there is, if its environment forbids that."""
         action = ("update" if changes else "") if is_same else "replace"
         return action if action in self.environment.said_of(name, "restricted_actions") else ""
+
+    def restored(self, name: str) -> Row:
+        """What a restoration that has not ended says of a resource."""
+        return restoration.part(self.restoring, name, self.resources[name].type)
 
     def is_function(self, raw: Mapping[str, Any]) -> bool:
         """Whether an object calls one."""

@@ -10,7 +10,7 @@ from core.api.route import Route
 from core.api.shape import Shape, nullable, text
 from core.database import Connection
 from core.rows import Row
-from stackd import snapshots, stacks
+from stackd import handover, restoration, snapshots, stacks
 from stackd.api import hiding
 from stackd.api.finding import found
 from stackd.api.stacks import ONE, check_rest, check_rights, checked, plainly, take_over
@@ -94,8 +94,12 @@ class Snapshots:
             stack, row = await self._one(db, call)
             if row["status"] == stacks.IN_PROGRESS:
                 raise StackFault(409, "ActionInProgress", "The snapshot is still being taken.")
-            if (stack["action"], stack["status"]) == (stacks.RESTORE, stacks.IN_PROGRESS):
-                check_rest(stack)  # it may be the one that the stack is being made of
+            if row["id"] == restoration.of(stack["former"]).get("id"):
+                check_rest(stack)  # a change may go back to it
+            if row["id"] == restoration.of(stack["wanted"]).get("id"):
+                check_rest(stack)
+                await snapshots.take_back(db, stack["id"])
+                await snapshots.end_restoration(db, stack["id"])
             await snapshots.remove(db, self._service, stack, row)
 
     async def restore(self, call: Call) -> Answer:
@@ -106,10 +110,11 @@ class Snapshots:
         if row["status"] != stacks.COMPLETE:
             raise StackFault(400, "RestoreNotPossible", "The snapshot is not complete.")
         admins = givers(call.identity, stack["project_id"], row["data"].get("admins", ()))
+        wanted = {name: row["data"][name] for name in handover.PARTS}
+        wanted |= {name: row["data"].get(name, ()) for name in ("hiders", "secrets")}
+        wanted |= {"admins": admins, "region": self._service.region}
+        wanted["restoring"] = restoration.order(row, self._service.new_id())
         try:
-            wanted = await self._service.offload(snapshots.wanted, row, self._service.new_id())
-            wanted |= {"admins": admins, "region": self._service.region}
-            wanted |= {name: row["data"].get(name, ()) for name in ("hiders", "secrets")}
             await self._service.offload(checked, self._service, {**stack, "wanted": wanted})
         except TemplateFault as error:
             raise invalid(error) from None
@@ -117,8 +122,7 @@ class Snapshots:
             stack, _ = await self._one(db, call)
             check_rest(stack)
             await take_over(self._service, db, call, stack)
-            await snapshots.outdate(db, stack, row)
-            former = {"wanted": wanted, "former": stack["wanted"]}
+            former = {"wanted": wanted, "former": restoration.stopped(stack["wanted"])}
             await self._begin(db, stack, stacks.RESTORE, **former)
         return Answer(None)
 

@@ -22,7 +22,17 @@ from core.api.shape import Shape, boolean, integer, nullable, text
 from core.database import Connection
 from core.errors import Refused
 from core.rows import Row
-from stackd import constraints, exports, handover, preview, room, snapshots, sources, stacks
+from stackd import (
+    constraints,
+    exports,
+    handover,
+    preview,
+    restoration,
+    room,
+    snapshots,
+    sources,
+    stacks,
+)
 from stackd.api import hiding, view
 from stackd.api.consoles import with_consoles
 from stackd.api.finding import found, own, whose
@@ -292,6 +302,10 @@ class Stacks:
             raise bad_request("No template specified")
         try:
             asked = await self._wanted(call, body, former if patch else None)
+            is_same = all(getattr(asked, one) == getattr(former, one) for one in handover.PARTS)
+            # a restoration that has failed is finished by who asks for nothing else
+            left = row["wanted"] if patch and is_same else restoration.stopped(row["wanted"])
+            asked = msgspec.structs.replace(asked, restoring=restoration.of(left))
             wanted = {**row, "wanted": msgspec.to_builtins(asked)}
             design = await self._offload(checked, self._service, wanted)
             if (before := await self._offload(view.designed, row)) is not None:
@@ -349,7 +363,8 @@ class Stacks:
             before, row = row, await found(db, call)
             is_changed = _check_change(row)
             former = row["former"] if is_changed and row["former"] else row["wanted"]
-            if row["revision"] != before["revision"]:
+            is_other = restoration.of(row["wanted"]) != restoration.of(before["wanted"])
+            if row["revision"] != before["revision"] or is_other:
                 raise StackFault(409, "ActionInProgress", f"Stack {row['name']} was just changed.")
             await exports.check_free(db, row, change.exported)
             now_us, body = self._service.now_us(), call.body
@@ -357,7 +372,7 @@ class Stacks:
             action = stacks.CREATE if is_new else stacks.UPDATE
             columns: Row = {
                 "wanted": change.wanted,
-                "former": None if is_new else former,
+                "former": None if is_new else restoration.stopped(former),
                 "action": action,
                 "status": stacks.IN_PROGRESS,
                 "reason": f"Stack {action} started",

@@ -15,13 +15,14 @@ import msgspec
 from core import rows
 from core.errors import NotFound, Refused
 from core.rows import Row
-from stackd import constraints, handover, rights, room, stacks
+from stackd import constraints, handover, restoration, rights, room, stacks
 from stackd.environment import Environment
 from stackd.expressions import Expressions
 from stackd.fault import TemplateFault
 from stackd.functions import RESULT_CHARS_MAX, UNKNOWN, attributes_in, has_unknown, weight
 from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Kind, Property, Task, fitted
 from stackd.languages import parsed
+from stackd.restoration import MEMBERSHIP
 from stackd.template import GUESS, VERSION, VERSIONS, loaded, section
 from stackd.wanted import FAILURES, LATER, MEMBERS, REFERENCE, Design, Wanted, secrets_of
 
@@ -29,12 +30,11 @@ GROUP_MAX = 1000
 SOURCES = "OS::sources"  # a property of ours: by what files and environment are known
 FACADE = "OS::facade"  # another: what the stack within may ask of the resource that it is
 ASKED = "OS::asked"  # another: resources within of which those around it need to be told
-RESTORED = "OS::restored"  # another: what a snapshot says of it and of all in it
 POLICY = "OS::update_policy"  # another: how many members of a group are made or changed at a time
 MEMBER = {"type": NEEDED_TEXT, "properties": Property("map"), "metadata": Property("map")}
 SIZES = ("count", "index_var", "min_size", "max_size", "desired_capacity")  # what `members` asks
-MEMBERSHIP = ("size", "gone")  # in a group's data: who is in it, besides what its template says
 EMPTY = {"number": 0, "boolean": False, "json": "{}"}  # values of parameters, where that is not ""
+RESTORED = "OS::restored"  # why it is changed when a restoration has not come to it yet
 ROLLING, BATCH = "rolling_update", "batch_create"
 BATCHES = Property(
     "map",
@@ -240,12 +240,8 @@ class Nested(Kind):
             hiders=above.hiders,
             facade={"metadata": {}, "deletion_policy": "Delete", "update_policy": {}}
             | task.properties.get(FACADE, {}),
-            restored=self.restored(task),
+            restoring=_restored(task),
         )
-
-    def restored(self, task: Task) -> Row:
-        """What a snapshot says of the resources in it."""
-        return dict(task.properties.get(RESTORED, {}).get("resources", {}))
 
 
 class Stack(Nested):
@@ -320,7 +316,7 @@ class File(Nested):
         return {
             key: one
             for key, one in task.properties.items()
-            if one is not None and key not in {SOURCES, FACADE, ASKED, RESTORED}
+            if one is not None and key not in {SOURCES, FACADE, ASKED}
         }
 
     def wanted(self, task: Task) -> Wanted:
@@ -415,23 +411,13 @@ class ResourceGroup(Nested):
 
     async def prepare(self, task: Task) -> None:
         """It may be one that a snapshot brings back."""
-        _recall(task)
+        task.data |= _restored(task).get("members", {})
         await super().prepare(task)
-
-    def restored(self, task: Task) -> Row:
-        """Who has left since, and comes again, is new."""
-        names = set(task.data.get("recalled", ()))
-        return {name: one for name, one in super().restored(task).items() if name in names}
 
     async def plan(self, task: Task) -> None:
         """Those that are to go for good are told by their names, or by what stands for them."""
         if _recall(task):
             return
-        if recalled := task.data.get("recalled"):
-            there = {row["name"] for row in await self.held(task)}
-            # a restoration that has failed has not come to all
-            there.update((await self.inner(task))["wanted"]["template"]["resources"])
-            task.data["recalled"] = sorted(there.intersection(recalled))
         if policies := task.properties.get("removal_policies"):
             asked = {str(one) for policy in policies for one in policy.get("resource_list") or ()}
             before, held = _removed(task), await self.held(task)
@@ -462,16 +448,22 @@ class ResourceGroup(Nested):
         return {**told, "removed_rsrc_list": sorted(_removed(task), key=int)}
 
 
-def _recall(task: Task) -> bool:
-    """A group has the members that it had at a snapshot, once for each time that this is restored; whether that is now."""
-    said = task.properties.get(RESTORED)
-    if said is None or task.data.get("restored") == said["mark"]:
-        return False
-    kept = {name: one for name, one in task.data.items() if name not in MEMBERSHIP}
-    task.data = (
-        kept | said["data"] | {"restored": said["mark"], "recalled": sorted(said["resources"])}
+def _restored(task: Task) -> Row:
+    """What a restoration that has not ended says of a stack within."""
+    return restoration.part(
+        restoration.of(task.stack["wanted"]), task.row["name"], task.row["type"]
     )
-    return True
+
+
+def _recall(task: Task) -> bool:
+    """Whether a group is restored now, and has the members of the snapshot. When that has failed and is given up, it has those from before."""
+    said, before = _restored(task), task.data.pop("unrestored", None)
+    members = {name: task.data.pop(name) for name in MEMBERSHIP if name in task.data}
+    if before is not None and task.row["status"] == stacks.FAILED:
+        members = before
+    is_now = restoration.is_owed(said, task.row)
+    task.data |= {**said["members"], "unrestored": members} if is_now else members
+    return is_now
 
 
 def _reference(row: Row) -> Any:

@@ -13,7 +13,7 @@ from core import rows
 from core.database import Connection
 from core.errors import NotFound, Refused
 from core.rows import Row
-from stackd import stacks
+from stackd import restoration, stacks
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
@@ -166,10 +166,12 @@ async def _group(db: Connection, task: Task) -> tuple[Row, Row]:
 
 
 def _check_rest(owner: Row) -> None:
-    """Raise Refused for a stack that is being changed, is on its way out or suspended: an alarm brings nothing back."""
+    """Raise Refused for a stack that is being changed, is on its way out, suspended or half restored: an alarm brings nothing back."""
     if owner["status"] == stacks.IN_PROGRESS:
         raise Refused("ActionInProgress", f"{owner['name']} is just being changed")
-    if owner["action"] in {stacks.DELETE, stacks.SUSPEND}:
+    if owner["action"] in {stacks.DELETE, stacks.SUSPEND} or restoration.of(owner["wanted"]).get(
+        "mark"
+    ):
         raise Refused("NoAction", f"{owner['name']} is in {owner['action']}_{owner['status']}")
 
 

@@ -480,7 +480,7 @@ class Server(ApiKind):
             name = f"{task.own_name()}-{task.stack['revision']}"
             await task.ask("POST", f"{self.path}/{task.id}/action", {"createImage": {"name": name}})
             held = {"path": IMAGES, "id": await image(task, name), "property": "image"}
-            task.data["snapshot"] = {**held, "instead_of": ["image"]}
+            task.data["snapshot"] = {**held, "instead_of": {"image": task.properties["image"]}}
 
     async def has_acted(self, task: Task, action: str) -> bool:
         """Its status says so, or that of its image."""

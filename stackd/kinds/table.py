@@ -10,7 +10,6 @@ from core.rows import Row
 from stackd.environment import is_template
 from stackd.fault import TemplateFault
 from stackd.functions import NOTHING, UNKNOWN, attributes_in
-from stackd.handover import HELD, made_of
 from stackd.kinds import (
     absent,
     alarm,
@@ -34,7 +33,8 @@ from stackd.kinds import (
     waiting,
 )
 from stackd.kinds.api import ApiKind
-from stackd.kinds.kind import REPLACE, Kind, Property, Task
+from stackd.kinds.kind import IN_PLACE, REPLACE, Kind, Property, Task
+from stackd.restoration import HELD, is_owed
 from stackd.stacks import CHECK
 from stackd.template import nearest, section
 from stackd.wanted import CONSOLES, Design
@@ -116,10 +116,6 @@ def properties_of(design: Design, name: str) -> tuple[str, Kind, dict[str, Any]]
     given = _given(design, name)
     if given is None:
         return target, kind, dict.fromkeys(kind.properties, UNKNOWN)
-    restored = design.restored.get(name, {})
-    restored = restored if restored.get("type") == definition.type else {}
-    if HELD in restored:
-        given = made_of(restored[HELD], given)
     found = kind.checked(given, f"{place}.properties")
     if definition.deletion_policy == "Snapshot" and not kind.can_be_copied(found):
         text = '"Snapshot" deletion policy not supported: it is for volumes, and servers with an image that take no volume along'
@@ -128,8 +124,6 @@ def properties_of(design: Design, name: str) -> tuple[str, Kind, dict[str, Any]]
         kind.check(found, design.region)
     if isinstance(kind, nested.Nested):  # it changes with what it is made of, too
         found[nested.SOURCES] = design.sources
-        if restored:
-            found[nested.RESTORED] = restored
         if asked := design.asked_within.get(name):
             found[nested.ASKED] = sorted(asked)
         if definition.metadata or definition.deletion_policy != "Delete":
@@ -234,15 +228,20 @@ def _check_attribute(
 
 
 def fate(
-    row: Row, target: str, after: Mapping[str, Any], live: Mapping[str, Any]
+    row: Row, target: str, after: Mapping[str, Any], live: Mapping[str, Any], said: Row
 ) -> tuple[bool, dict[str, str]]:
     """Whether a resource stays the same one, and which properties change: who previews and who does it ask here. Pure.
 
-    `live` is what has been found other than it was made.
+    `live` is what has been found other than it was made, `said` what a restoration says of it.
     """
     if row["physical_id"] is None or row["kind"] != target:  # its properties say nothing
         return False, {}
-    changes = kind_of(target, row["name"]).change({**row["properties"], **live}, after)
+    kind = kind_of(target, row["name"])
+    changes = kind.change({**row["properties"], **live}, after)
+    if is_owed(said, row) and HELD in said:  # as if it were given another source
+        changes = kind.change(after, {**after, said[HELD]["property"]: said[HELD]["id"]}) | changes
+    elif is_owed(said, row):
+        changes[nested.RESTORED] = IN_PLACE
     return not is_broken(row) and REPLACE not in changes.values(), changes
 
 

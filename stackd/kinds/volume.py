@@ -112,10 +112,9 @@ class Volume(ApiKind):
         body = {"volume_id": task.id, "name": task.own_name(), "force": True}
         made = (await task.ask("POST", BACKUPS, {"backup": body}))["backup"]["id"]
         held = {"path": BACKUPS, "id": made, "property": "backup_id"}
-        instead_of = ["image", "imageRef", "snapshot_id", "source_volid"]
-        if (await self.seen(task))["size"] != task.properties["size"]:  # it was grown by hand
-            instead_of.append("size")
-        task.data["snapshot"] = {**held, "instead_of": instead_of}
+        sources = ("image", "imageRef", "snapshot_id", "backup_id")
+        held["instead_of"] = {name: task.properties[name] for name in sources}
+        task.data["snapshot"] = {**held, "size": (await self.seen(task))["size"]}
 
     async def has_acted(self, task: Task, action: str) -> bool:
         """When the backup is there."""

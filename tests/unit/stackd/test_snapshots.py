@@ -7,8 +7,6 @@ from typing import Any
 
 import pytest
 
-from core import rows
-from stackd.stacks import RESOURCES
 from tests.compute_site import IMAGE, NETWORK, PROJECTS
 from tests.stack_site import StackSite, for_test, resource, slow, template_of
 from tests.unit.stackd.test_neighbours import Away
@@ -145,15 +143,31 @@ def _disks(site: StackSite) -> set[str]:
     return {one["physical_resource_id"] for one in _within(site, DISK)}
 
 
-def _sources(site: StackSite) -> list[str]:
-    """Backups of which its volumes are made."""
+def _exchange(site: StackSite, volume_id: str, data: bytes = b"") -> bytes:
+    """What a volume begins with, before this is written there."""
 
-    async def read() -> list[str]:
-        async with site.database.read() as db:
-            held = await rows.matching(db, RESOURCES, kind=DISK["type"])
-        return [one["properties"]["backup_id"] or "" for one in held]
+    async def exchange() -> bytes:
+        disk = await site.volumes.engine.attach(volume_id, "test")
+        found = bytes(await disk.read(0, 16))
+        if data:
+            await disk.write(0, data.ljust(16, b"\0"))
+        await disk.close()
+        return found.rstrip(b"\0")
 
-    return sorted(site.run(read()))
+    found: bytes = site.run(exchange())
+    return found
+
+
+def _words(site: StackSite) -> list[bytes]:
+    """What its volumes hold."""
+    return sorted(_exchange(site, one) for one in _disks(site))
+
+
+def _write(site: StackSite, word: str) -> list[bytes]:
+    """Something else into each of its volumes; what they hold then."""
+    for number, one in enumerate(sorted(_disks(site))):
+        _exchange(site, one, f"{word} {number}".encode())
+    return _words(site)
 
 
 def _restore(site: StackSite, snapshot: str) -> None:
@@ -164,19 +178,19 @@ def _restore(site: StackSite, snapshot: str) -> None:
 
 @pytest.mark.parametrize("has_gone", [False, True])
 def test_all_within_is_what_it_was(site: StackSite, has_gone: bool) -> None:
-    """Each member of one template has its own backup, and keeps what it is made of through an update that gives no template."""
+    """Each member of one template has its own backup."""
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=resource("in.yaml"))
     here = {"context": {"region_name": "RegionOne"}}
     text = resource("OS::Heat::Stack", template=json.dumps(template_of(server=SERVER)), **here)
     files = {"in.yaml": json.dumps(template_of(disk=DISK))}
     site.make(template_of(group=group, text=text), files=files)
-    first = _taken(site, "first")
+    then, first = _write(site, "then"), _taken(site, "first")
     backups = sorted(_backups(site))
     assert len(backups) == 2
     if has_gone:
         site.change(template_of())
     _restore(site, first)
-    assert _sources(site) == backups
+    assert _words(site) == then
     (server,) = _within(site, SERVER)
     image = site.show(server["physical_resource_id"])["image"]["id"]
     assert image != IMAGE
@@ -190,20 +204,6 @@ def test_all_within_is_what_it_was(site: StackSite, has_gone: bool) -> None:
     assert site.delete() == "DELETE_COMPLETE"
     assert _backups(site) == []
     assert site.call("GET", f"/images/{image}", prefix="/image/v2").status == 404
-
-
-def test_a_snapshot_is_restored_each_time(site: StackSite) -> None:
-    """Guests have written to their disks in between."""
-    group = resource("OS::Heat::ResourceGroup", count=1, resource_def=DISK)
-    site.make(template_of(group=group, disk=DISK, server=SERVER))
-    first, disks = _taken(site, "first"), _disks(site)
-    server = site.resources()["server"]["physical_resource_id"]
-    for count in (1, 2):
-        _restore(site, first)
-        assert _sources(site) == sorted(_backups(site))
-        assert disks.isdisjoint(disks := _disks(site))
-        done = site.call("GET", f"/servers/{server}/os-instance-actions").body["instanceActions"]
-        assert [one["action"] for one in done].count("rebuild") == count
 
 
 def test_a_group_has_the_members_that_it_had(site: StackSite) -> None:
@@ -222,17 +222,17 @@ def test_a_group_has_the_members_that_it_had(site: StackSite) -> None:
 
     site.make(template_of(group=group, **policies))
     scale("up")
-    first = _taken(site, "first")
+    then, first = _write(site, "then"), _taken(site, "first")
     scale("down")
     _restore(site, first)
-    assert _sources(site) == sorted(_backups(site))
+    assert _words(site) == then
     assert len(_disks(site)) == 2
     assert site.stack("DELETE", f"{site.path()}/snapshots/{first}").status == 204
     scale("down")
     stays = _disks(site)
     scale("up")
     assert stays < _disks(site)
-    assert _sources(site)[0] == ""
+    assert _words(site)[0] == b""
 
 
 def test_a_snapshot_that_is_broken_off_leaves_no_backup(site: StackSite) -> None:
@@ -253,24 +253,6 @@ def test_a_stack_within_has_no_snapshot_of_its_own(site: StackSite) -> None:
     assert site.stack("GET", f"/stacks/{inner}/{inner}/snapshots").body == {"snapshots": []}
 
 
-def test_a_volume_holds_what_it_held(site: StackSite) -> None:
-    """Its bytes, not only the name of its backup."""
-
-    async def exchange(volume_id: str, data: bytes) -> bytes:
-        disk = await site.volumes.engine.attach(volume_id, "test")
-        found = bytes(await disk.read(0, len(data)))
-        await disk.write(0, data)
-        await disk.close()
-        return found
-
-    site.make(template_of(disk=DISK))
-    site.run(exchange(_disks(site).pop(), b"then"))
-    first = _taken(site, "first")
-    for _ in range(2):
-        _restore(site, first)
-        assert site.run(exchange(_disks(site).pop(), b"late")) == b"then"
-
-
 @pytest.mark.parametrize(
     "given", [{"size": 1, "imageRef": IMAGE}, {"if": [True, {"size": 1, "image": IMAGE}, {}]}]
 )
@@ -281,8 +263,11 @@ def test_a_server_boots_from_its_volume_again(site: StackSite, given: Any) -> No
         SERVER["type"], flavor="f1", networks=[{"network": NETWORK}], block_device_mapping_v2=disks
     )
     site.make(template_of(server=server, disk=DISK | {"properties": given}))
-    _restore(site, _taken(site, "first"))
-    assert _sources(site) == _backups(site)
+    first, disks = _taken(site, "first"), _disks(site)
+    _restore(site, first)
+    shown = site.show(site.resources()["server"]["physical_resource_id"])
+    attached = {one["id"] for one in shown["os-extended-volumes:volumes_attached"]}
+    assert disks != _disks(site) == attached
 
 
 def test_a_volume_that_was_grown_by_hand_comes_back(site: StackSite) -> None:
@@ -292,22 +277,6 @@ def test_a_volume_that_was_grown_by_hand_comes_back(site: StackSite) -> None:
     site.settle()
     _restore(site, _taken(site, "first"))
     assert site.resources()["disk"]["attributes"]["size"] == 2
-
-
-def test_an_update_goes_on_with_a_restoration_that_has_failed(site: StackSite) -> None:
-    """A member whose turn had not come is made of its backup, too."""
-    group = resource("OS::Heat::ResourceGroup", count=2, resource_def=DISK)
-    site.make(template_of(group=group | {"update_policy": {"batch_create": {}}}))
-    first = _taken(site, "first")
-    site.change(template_of())
-    site.service.apps.add(Away("/volume", 400))  # type: ignore[arg-type]
-    site.stack("POST", f"{site.path()}/snapshots/{first}/restore")
-    status = site.made()["stack_status"]
-    site.service.apps.add(site.apps["/volume"])
-    assert status == "RESTORE_FAILED"
-    assert site.stack("PATCH", site.path(), {}).status == 202
-    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
-    assert _sources(site) == sorted(_backups(site))
 
 
 def test_a_snapshot_stays_while_it_is_restored(site: StackSite) -> None:

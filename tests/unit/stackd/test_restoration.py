@@ -1,0 +1,244 @@
+"""A restoration is done once: volumes hold what they held, and what is asked of the stack afterwards knows nothing of it."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from tests.compute_site import IMAGE, PROJECTS
+from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.unit.stackd.test_crash import lives_through
+from tests.unit.stackd.test_snapshots import (
+    DISK,
+    SERVER,
+    _disks,
+    _exchange,
+    _restore,
+    _taken,
+    _within,
+    _words,
+    _write,
+)
+
+FILES = {"note.txt": "a"}
+OTHER = "11111111-0000-4000-8000-0000000000aa"
+places = pytest.mark.parametrize("place", ["top", "group", "text"])
+
+
+def placed(place: str, more: Any = None, image: str = IMAGE, size: int = 1) -> dict[str, Any]:
+    """A request for a server and two volumes: in the stack itself, in a template in a group, or in one that is a text."""
+    server = SERVER | {"properties": SERVER["properties"] | {"image": image}}
+    disk = resource(DISK["type"], size=size)
+    inner = template_of(server=server, a=disk, b=disk | {"depends_on": "a"})
+    held = {
+        "top": inner["resources"],
+        "group": {"it": resource("OS::Heat::ResourceGroup", resource_def=resource("in.yaml"))},
+        "text": {"it": resource("OS::Heat::Stack", template=json.dumps(inner))},
+    }[place]
+    files = FILES | {"in.yaml": json.dumps(inner)}
+    return {"template": template_of(**held, **(more or {})), "files": files}
+
+
+def used(site: StackSite, place: str) -> tuple[str, list[bytes], list[bytes]]:
+    """A stack, its snapshot, what its volumes held then, and what they hold now."""
+    site.make(**placed(place))
+    root_of(site, b"then")
+    then, taken = _write(site, "then"), _taken(site, "first")
+    root_of(site, b"late")
+    return taken, then, _write(site, "late")
+
+
+def volumes_of(site: StackSite) -> set[str]:
+    """All of the project."""
+    return {one["id"] for one in site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"]}
+
+
+def root_of(site: StackSite, data: bytes = b"") -> bytes:
+    """What the server's own disk begins with, before this is written there."""
+    (root,) = (one for name, one in site.volumes.held.items() if name not in volumes_of(site))
+    return _exchange(site, root.contents_id, data)
+
+
+def server_of(site: StackSite) -> tuple[str, str, int]:
+    """Its id, its image, and how often it was rebuilt."""
+    (name,) = (one["physical_resource_id"] for one in _within(site, SERVER))
+    done = site.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
+    return name, site.show(name)["image"]["id"], [one["action"] for one in done].count("rebuild")
+
+
+def updated(site: StackSite, method: str, body: Any, status: str = "UPDATE_COMPLETE") -> set[str]:
+    """Have it updated; names of the volumes that its preview has said would be replaced, and of servers that get an image."""
+    told = site.stack(method, f"{site.path()}/preview?show_nested=1", body).body["resource_changes"]
+    assert site.stack(method, site.path(), body).status == 202
+    made = site.made()
+    assert made["stack_status"] == status, made["stack_status_reason"]
+    rebuilt = [one for one in told["updated"] if "image" in one["because"]]
+    return {one["resource_name"] for one in told["replaced"] + rebuilt}
+
+
+def forget(site: StackSite, taken: str) -> None:
+    assert site.stack("DELETE", f"{site.path()}/snapshots/{taken}").status == 204
+    site.settle()
+
+
+def begin(site: StackSite, taken: str) -> None:
+    assert site.stack("POST", f"{site.path()}/snapshots/{taken}/restore").status == 202
+
+
+@contextlib.contextmanager
+def room_for(site: StackSite, volumes: int) -> Iterator[None]:
+    def allow(number: int) -> None:
+        path, body = f"/os-quota-sets/{PROJECTS['demo']}", {"quota_set": {"volumes": number}}
+        assert site.call("PUT", path, body, who="admin", prefix="/volume/v3").status == 200
+
+    allow(volumes)
+    try:
+        yield
+    finally:
+        allow(10)
+
+
+def fail(site: StackSite, taken: str, volumes: int) -> None:
+    """A restoration that finds room for so many volumes."""
+    with room_for(site, volumes):
+        begin(site, taken)
+        assert site.made()["stack_status"] == "RESTORE_FAILED"
+
+
+@places
+def test_it_brings_the_bytes_back_each_time(site: StackSite, place: str) -> None:
+    taken, then, _ = used(site, place)
+    name = server_of(site)[0]
+    for count in (1, 2):
+        _restore(site, taken)
+        assert (_words(site), root_of(site, b"late")) == (then, b"then")
+        same, image, rebuilt = server_of(site)
+        assert (same, image == IMAGE, rebuilt) == (name, False, count)
+        assert site.stack("GET", f"{site.path()}/template").body == placed(place)["template"]
+        _write(site, "late")
+    assert len(volumes_of(site)) == 2
+
+
+@places
+@pytest.mark.parametrize("has_gone", [False, True])
+def test_updates_leave_alone_what_was_restored(site: StackSite, place: str, has_gone: bool) -> None:
+    taken, _, _ = used(site, place)
+    _restore(site, taken)
+    before = _write(site, "since"), _disks(site), server_of(site)
+    if has_gone:
+        forget(site, taken)
+    failing = placed(place, {"bad": for_test(fail=True)}) | {"disable_rollback": False}
+    for method, body, status in (
+        ("PATCH", {}, "UPDATE"),
+        ("PATCH", {"converge": True}, "UPDATE"),
+        ("PUT", failing, "ROLLBACK"),
+        ("PATCH", {"files": {"note.txt": "b"}}, "UPDATE"),
+        ("PUT", placed(place), "UPDATE"),
+    ):
+        assert updated(site, method, body, f"{status}_COMPLETE") == set()
+        assert (_words(site), _disks(site), server_of(site)) == before
+
+
+@places
+def test_a_real_change_is_what_it_always_is(site: StackSite, place: str) -> None:
+    if OTHER not in site.images.held:
+        site.images.add(OTHER)
+    taken, then, _ = used(site, place)
+    _restore(site, taken)
+    forget(site, taken)
+    assert updated(site, "PUT", placed(place, image=OTHER, size=2)) == {"server"}
+    assert (_words(site), server_of(site)[1:]) == (then, (OTHER, 2))
+    assert [one["attributes"]["size"] for one in _within(site, DISK)] == [2, 2]
+
+
+@places
+def test_a_restored_stack_has_snapshots(site: StackSite, place: str) -> None:
+    first, then, _ = used(site, place)
+    _restore(site, first)
+    since, second = _write(site, "since"), _taken(site, "second")
+    _restore(site, first)
+    assert _words(site) == then
+    forget(site, first)
+    _restore(site, second)
+    assert _words(site) == since
+
+
+@places
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_one_that_has_failed_is_finished(site: StackSite, place: str, is_repeated: bool) -> None:
+    taken, then, _ = used(site, place)
+    fail(site, taken, 3)
+    if is_repeated:
+        _restore(site, taken)
+    else:
+        assert updated(site, "PATCH", {"files": {}, "environment": {}}) == {"b"}
+    assert (_words(site), server_of(site)[2]) == (then, 1 + is_repeated)
+    assert len(volumes_of(site)) == 2
+
+
+@places
+def test_another_update_overwrites_nothing_for_one_that_has_failed(
+    site: StackSite, place: str
+) -> None:
+    taken, _, late = used(site, place)
+    fail(site, taken, 2)
+    assert updated(site, "PUT", placed(place)) == set()
+    assert updated(site, "PATCH", {}) == set()
+    assert _words(site) == late
+
+
+@places
+def test_what_is_missing_after_one_that_has_failed_is_not_empty(
+    site: StackSite, place: str
+) -> None:
+    """Whatever else the update changes; but another image is another image."""
+    if OTHER not in site.images.held:
+        site.images.add(OTHER)
+    taken, then, _ = used(site, place)
+    site.change(template_of())
+    fail(site, taken, 0)
+    updated(site, "PUT", placed(place, image=OTHER, size=2))
+    assert (_words(site), server_of(site)[1]) == (then, OTHER)
+    assert [one["attributes"]["size"] for one in _within(site, DISK)] == [2, 2]
+
+
+def test_a_member_whose_turn_had_not_come_is_made_of_its_backup(site: StackSite) -> None:
+    group = resource("OS::Heat::ResourceGroup", count=2, resource_def=DISK)
+    site.make(template_of(group=group | {"update_policy": {"batch_create": {}}}))
+    then, taken = _write(site, "then"), _taken(site, "first")
+    site.change(template_of())
+    fail(site, taken, 0)
+    updated(site, "PATCH", {})
+    assert _words(site) == then
+
+
+@places
+def test_one_that_has_failed_goes_with_its_snapshot(site: StackSite, place: str) -> None:
+    """A volume that has not come to be takes nobody's place then."""
+    taken, _, late = used(site, place)
+    disks = _disks(site)
+    begin(site, taken)
+    site.look()
+    for made in _disks(site) - disks:
+        path, body = f"/volumes/{made}/action", {"os-reset_status": {"status": "error"}}
+        site.settle()
+        assert site.call("POST", path, body, who="admin", prefix="/volume/v3").status == 202
+    assert site.made()["stack_status"] == "RESTORE_FAILED"
+    forget(site, taken)
+    assert updated(site, "PATCH", {}) == set()
+    assert (_words(site), volumes_of(site)) == (late, disks)
+
+
+@places
+def test_it_outlives_its_process(site: StackSite, place: str) -> None:
+    taken, then, _ = used(site, place)
+    begin(site, taken)
+    step = 1
+    while not lives_through(site, step):
+        step += 1
+    assert (site.seen_stack()["stack_status"], step > 3) == ("RESTORE_COMPLETE", True)
+    assert (_words(site), server_of(site)[2], len(volumes_of(site))) == (then, 1, 2)
