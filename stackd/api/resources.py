@@ -17,7 +17,7 @@ from core.api.shape import plain_object
 from core.database import Connection
 from core.fair_lock import ASKER
 from core.rows import Row
-from stackd import stacks
+from stackd import restoration, snapshots, stacks
 from stackd.api import hiding, view
 from stackd.api.finding import found
 from stackd.api.stacks import ONE, check_rest, plainly
@@ -31,6 +31,7 @@ from stackd.service import Service
 
 ROUNDS = {"suspend": stacks.SUSPEND, "resume": stacks.RESUME, "check": stacks.CHECK}
 ACTIONS = (*ROUNDS, "cancel_update", "cancel_without_rollback")
+CANCELLED = (stacks.CREATE, stacks.UPDATE, stacks.RESTORE, stacks.SNAPSHOT)
 EVENTS_LISTED_MAX = 5000  # in one answer; a marker leads to more
 OF_RESOURCES = {  # filters of a list, with their columns
     **{name: name for name in ("name", "type", "status", "action", "id")},
@@ -284,7 +285,7 @@ class Resources:
         }
 
     async def act(self, call: Call) -> Answer:
-        """Stop an update, with or without going back; check, suspend or resume all resources."""
+        """Stop a change or a snapshot, with or without going back; check, suspend or resume all resources."""
         if len(call.body) != 1:
             raise bad_request("Action specified must be exactly one of " + ", ".join(ACTIONS))
         action = next(iter(call.body))
@@ -298,6 +299,7 @@ class Resources:
                 columns = _cancelled(row, goes_back=action == "cancel_update")
                 if "wanted" in columns and not givers(call.identity, row["project_id"]):
                     columns["wanted"] = {**columns["wanted"], "admins": ()}
+                await self._stop(db, row, columns)
             if columns:
                 columns |= {"revision": row["revision"] + 1, "begun_us": self._service.now_us()}
                 row = await stacks.change(db, self._service, row, **columns)
@@ -305,6 +307,15 @@ class Resources:
                     await stacks.break_off(db, self._service, row["id"])
                 await stacks.go_on(db, self._service, row)
         return Answer(None, 202)
+
+    async def _stop(self, db: Connection, row: Row, columns: Row) -> None:
+        """What ends with an action that is cancelled, after which the stack has these columns."""
+        mark = restoration.of(row["wanted"]).get("mark")
+        if row["action"] == stacks.SNAPSHOT:
+            await snapshots.end(db, self._service, row, stacks.FAILED, columns["reason"])
+        elif mark and "wanted" in columns:
+            await stacks.break_off(db, self._service, row["id"])
+            await snapshots.take_back(db, row["id"], mark)
 
     def _round(self, row: Row, action: str) -> Row:
         """What begins with something that is done with each resource; nothing when it has been. Raises Fault 409."""
@@ -351,9 +362,9 @@ def _filters(call: Call, columns: Mapping[str, str]) -> dict[str, list[str]]:
 def _cancelled(row: Row, *, goes_back: bool) -> Row:
     """What becomes of a stack whose change is broken off. Raises Fault 400."""
     is_busy = row["status"] == stacks.IN_PROGRESS
-    if not is_busy or row["action"] not in {stacks.UPDATE, stacks.CREATE}:
+    if not is_busy or row["action"] not in CANCELLED:
         raise bad_request("Cancelling update when stack is not in progress is not allowed")
-    if goes_back and row["action"] == stacks.UPDATE:
-        text = "Stack UPDATE cancelled by user"
+    text = f"Stack {row['action']} cancelled by user"
+    if goes_back and row["action"] in {stacks.UPDATE, stacks.RESTORE}:
         return {"action": stacks.ROLLBACK, "reason": text, "wanted": row["former"]}
-    return {"status": stacks.FAILED, "reason": f"Stack {row['action']} cancelled by user"}
+    return {"status": stacks.FAILED, "reason": text}

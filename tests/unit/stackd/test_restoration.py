@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import IMAGE, PROJECTS
-from tests.stack_site import StackSite, for_test, resource, template_of
-from tests.unit.stackd.test_crash import lives_through
+from tests.compute_site import IMAGE, PROJECTS, Killed
+from tests.stack_site import StackSite, for_test, resource, slow, template_of
 from tests.unit.stackd.test_snapshots import (
     DISK,
     SERVER,
+    _backups,
     _disks,
     _exchange,
     _restore,
@@ -237,8 +237,84 @@ def test_one_that_has_failed_goes_with_its_snapshot(site: StackSite, place: str)
 def test_it_outlives_its_process(site: StackSite, place: str) -> None:
     taken, then, _ = used(site, place)
     begin(site, taken)
-    step = 1
-    while not lives_through(site, step):
-        step += 1
-    assert (site.seen_stack()["stack_status"], step > 3) == ("RESTORE_COMPLETE", True)
+    deaths = 0
+    while site.row()["status"] == "IN_PROGRESS":
+        site.steps.count, site.steps.die_at = 0, 1 + deaths % 7
+        try:
+            site.look()
+        except Killed:
+            deaths += 1
+        site.steps.die_at = -1
+        site.settle()
+        site.pass_time(1)
+    assert (site.seen_stack()["stack_status"], deaths > 3) == ("RESTORE_COMPLETE", True)
     assert (_words(site), server_of(site)[2], len(volumes_of(site))) == (then, 1, 2)
+
+
+def cancel(site: StackSite, how: str) -> str:
+    """Its status in the end."""
+    assert site.stack("POST", f"{site.path()}/actions", {how: None}).status == 202
+    return str(site.made()["stack_status"])
+
+
+def half(site: StackSite, taken: str) -> None:
+    """A restoration has made the first volume, and begun with the second."""
+    begin(site, taken)
+    site.look()
+    site.settle()
+    site.look()
+    assert len(volumes_of(site)) == 4
+
+
+@places
+def test_one_that_is_cancelled_goes_back(site: StackSite, place: str) -> None:
+    taken, _, late = used(site, place)
+    disks = _disks(site)
+    half(site, taken)
+    assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
+    assert updated(site, "PATCH", {}) == set()
+    assert (_words(site), volumes_of(site)) == (late, disks)
+
+
+@places
+def test_one_that_is_stopped_can_be_finished(site: StackSite, place: str) -> None:
+    taken, then, _ = used(site, place)
+    half(site, taken)
+    assert cancel(site, "cancel_without_rollback") == "RESTORE_FAILED"
+    assert updated(site, "PATCH", {}) == set()
+    assert (_words(site), root_of(site), len(volumes_of(site))) == (then, b"then", 2)
+
+
+def test_a_group_keeps_its_members_when_one_is_cancelled(site: StackSite) -> None:
+    """Nor does an alarm go on with one that was stopped."""
+    group = resource("OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=DISK)
+    given: Any = {"auto_scaling_group_id": {"get_resource": "group"}, "scaling_adjustment": 1}
+    up = resource("OS::Heat::ScalingPolicy", adjustment_type="change_in_capacity", **given)
+    site.make(template_of(group=group, up=up))
+    taken, signal = _taken(site, "first"), f"{site.path()}/resources/up/signal"
+    site.stack("POST", signal, {})
+    site.finish()
+    late = _write(site, "late")
+    begin(site, taken)
+    site.look()
+    assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
+    assert (_words(site), len(late)) == (late, 2)
+    begin(site, taken)
+    assert cancel(site, "cancel_without_rollback") == "RESTORE_FAILED"
+    site.stack("POST", signal, {})
+    assert (site.made()["stack_status"], _words(site)) == ("RESTORE_FAILED", late)
+
+
+@places
+@pytest.mark.parametrize("how", ["cancel_update", "cancel_without_rollback"])
+def test_a_snapshot_can_be_cancelled(site: StackSite, place: str, how: str) -> None:
+    """It goes with what it has made, and the next one asks all."""
+    site.make(**placed(place, {"slow": slow(50, action="snapshot")}))
+    made = site.stack("POST", f"{site.path()}/snapshots", {}).body["id"]
+    site.look()
+    assert cancel(site, how) == "SNAPSHOT_FAILED"
+    assert site.stack("POST", f"{site.path()}/snapshots/{made}/restore").status == 400
+    site.settle()
+    forget(site, made)
+    assert _backups(site) == []
+    _taken(site, "second")
