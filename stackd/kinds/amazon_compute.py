@@ -16,7 +16,7 @@ from stackd.kinds.amazon_network import SUBNET, default_network, network_of, out
 from stackd.kinds.kind import IN_PLACE, Kind, Property, Task, not_built
 from stackd.kinds.network import BASE as NETWORKS
 from stackd.kinds.network import group
-from stackd.kinds.server import BASE, KeyPair, Server
+from stackd.kinds.server import BASE, KeyPair, Server, launch
 
 ROOTS = frozenset({"/dev/sda1", "/dev/xvda", "/dev/vda", "/dev/sda", "xvda", "vda", "sda1"})
 MEMORY_MIB = {"nano": 512, "micro": 1024, "small": 2048, "medium": 4096, "large": 8192}
@@ -126,8 +126,7 @@ class Instance(Kind):
         request = {"server": server}
         if hints := given["NovaSchedulerHints"]:
             request["os:scheduler_hints"] = {one["Key"]: one["Value"] for one in hints}
-        made_ = await task.ask("POST", f"{BASE}/servers", request)
-        return str(made_["server"]["id"])
+        return await launch(task, request)
 
     async def _interface(self, task: Task, one: Mapping[str, Any]) -> dict[str, Any]:
         """A port that there is, or one that lives as long as the instance."""

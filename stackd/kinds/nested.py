@@ -527,13 +527,16 @@ class ResourceChain(ResourceGroup):
 
 
 def checked_policy(given: Any, place: str) -> dict[str, Any]:
-    """An update policy of a group, in Heat's own words. Raises TemplateFault."""
+    """An update policy of a group, in Heat's own words, as far as it is known. Raises TemplateFault."""
+    if given is UNKNOWN:
+        return dict.fromkeys((BATCH, ROLLING), UNKNOWN)
     found = {}
     for name, one in section(given, place).items():
         said = one or {}
         if name in {"RollingUpdate", "AutoScalingRollingUpdate"}:
-            told = section(said, f"{place}.{name}")
-            said = {AMAZONS.get(part, part): _seconds(value) for part, value in told.items()}
+            if said is not UNKNOWN:
+                told = section(said, f"{place}.{name}")
+                said = {AMAZONS.get(part, part): _seconds(value) for part, value in told.items()}
         elif name not in {ROLLING, BATCH}:
             raise TemplateFault(f"{name} is not built", place, kind="NotSupported")
         found[BATCH if name == BATCH else ROLLING] = fitted(BATCHES, said, f"{place}.{name}")

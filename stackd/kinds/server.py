@@ -26,14 +26,14 @@ from stackd.kinds.api import ApiKind
 from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, REPLACE, Property, Task, not_built, texts
 from stackd.kinds.network import BASE as NETWORKS
 from stackd.kinds.network import OF_PORT, Port, group
-from stackd.kinds.volume import IMAGES, image
+from stackd.kinds.volume import IMAGES, image, is_shared
 from stackd.stacks import CHECK, CREATE, FAILED, RESUME, SNAPSHOT, SUSPEND
 
 BASE = "/compute/v2.1"
 CFNTOOLS, RAW, AGENT = "HEAT_CFNTOOLS", "RAW", "SOFTWARE_CONFIG"
 REBUILD, RESIZE, REPLACED, IGNORED = "REBUILD", "RESIZE", "REPLACE", "IGNORE"
 TAGGED, TYPED, RULED = "compute 2.26", "compute 2.2", "compute 2.64"
-NEWER = "compute 2.67"  # has tags of interfaces, types of volumes, new user data; and no files
+NEWER = "compute 2.67"  # has tags of interfaces, shared volumes and types of them, new user data; and no files
 KEEPING = "REBUILD_PRESERVE_EPHEMERAL"
 CERTIFICATE = "x509"  # of a key pair, with which Windows encrypts its password
 TRANSPORTS = ("POLL_SERVER_CFN", "POLL_SERVER_HEAT", "POLL_TEMP_URL")  # all are ours
@@ -154,7 +154,7 @@ class Server(ApiKind):
         if _allocated(said) and sum(bool(part) for one in said for part in one.values()) > 1:
             raise TemplateFault("allocate_network says all of its networks", f"{place}.networks")
         has_groups = found["security_groups"] and found["security_groups"] is not UNKNOWN
-        if has_groups and any(one.get("port") for one in said):
+        if has_groups and any(map(_is_port, said)):
             text = "Cannot define the following properties at the same time: security_groups, networks/port"
             raise TemplateFault(text, place, kind="ResourcePropertyConflict")
         return found
@@ -218,23 +218,10 @@ class Server(ApiKind):
             body["personality"] = [
                 {"path": path, "contents": _encoded(one)} for path, one in _as_texts(files).items()
             ]
-        is_newer = (
-            _allocated(several)
-            or any(one.get("tag") for one in several)
-            or any("volume_type" in one for one in disks)
-        )
-        if not body["networks"] and is_newer:
-            body["networks"] = "auto"
-        elif not body["networks"]:
-            del body["networks"]
         request: dict[str, Any] = {"server": body}
         if given["scheduler_hints"]:
             request["os:scheduler_hints"] = given["scheduler_hints"]
-        made = str(
-            (await task.ask("POST", self.path, request, version=NEWER if is_newer else ""))[
-                "server"
-            ]["id"]
-        )
+        made = await launch(task, request)
         if given["tags"]:
             await self._tag(task, made, given["tags"])
         return made
@@ -531,11 +518,34 @@ class Server(ApiKind):
         }
 
 
+async def launch(task: Task, request: Mapping[str, Any]) -> str:
+    """Ask for a server, in a version that has all that is said of it; its id."""
+    body = dict(request["server"])
+    networks, disks = body.pop("networks", []), body.get("block_device_mapping_v2", ())
+    volumes = [one["uuid"] for one in disks if one["source_type"] == "volume" and "uuid" in one]
+    is_newer = (
+        any([await is_shared(task, one) for one in volumes])
+        or isinstance(networks, str)
+        or any("tag" in one for one in networks)
+        or any("volume_type" in one for one in disks)
+    )
+    if networks or is_newer:
+        body["networks"] = networks or "auto"
+    asked, version = {**request, "server": body}, NEWER if is_newer else ""
+    return str((await task.ask("POST", Server.path, asked, version=version))["server"]["id"])
+
+
 def makes_volumes(properties: Mapping[str, Any]) -> bool:
     """Whether a server has volumes that are made for it, and are no resources of their own. Pure."""
     lists = properties.get("block_device_mapping"), properties.get("block_device_mapping_v2")
     others = ("volume_id", "swap_size", "ephemeral_size", "ephemeral_format")
     return any(not any(map(one.get, others)) for some in lists for one in some or ())
+
+
+def _is_port(one: Mapping[str, Any]) -> bool:
+    """Whether an interface is sure to be a port: one that is known later may be none, if it says where to be otherwise."""
+    may_be_none = one.get("port") is UNKNOWN and any(map(one.get, ("network", "uuid", "subnet")))
+    return bool(one.get("port")) and not may_be_none
 
 
 def _allocated(several: Sequence[Mapping[str, Any]]) -> Any:

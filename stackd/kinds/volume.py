@@ -5,8 +5,9 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Mapping
 from typing import Any, ClassVar
+from urllib.parse import quote
 
-from core.errors import Conflict, NotFound, Refused
+from core.errors import Conflict, NotFound, Refused, Unavailable
 from stackd.fault import TemplateFault
 from stackd.kinds.api import ApiKind, told
 from stackd.kinds.identity import PROJECTS
@@ -15,6 +16,7 @@ from stackd.stacks import CREATE, SNAPSHOT
 
 BASE = "/volume/v3"
 GROWS_IN_USE = "volume 3.42"
+SHARES = "compute 2.60"  # earlier ones give no server a volume that another has
 BACKUPS, IMAGES = f"{BASE}/backups", "/image/v2/images"
 SERVERS = "/compute/v2.1/servers"
 
@@ -157,13 +159,15 @@ class VolumeAttachment(ApiKind):
         body = {"volumeId": task.properties["volume_id"]}
         if task.properties["mountpoint"]:
             body["device"] = task.properties["mountpoint"]
-        made = await task.ask("POST", self._path(task), {"volumeAttachment": body})
+        await is_shared(task, body["volumeId"])
+        made = await task.ask("POST", self._path(task), {"volumeAttachment": body}, version=SHARES)
         return str(made["volumeAttachment"]["id"])
 
     async def is_ready(self, task: Task) -> bool:
-        """The volume is in use."""
+        """The volume is in use, by this server."""
         seen = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
-        return bool(seen["volume"]["status"] == "in-use")
+        servers = {one["server_id"] for one in seen["volume"]["attachments"]}
+        return seen["volume"]["status"] == "in-use" and task.properties["instance_uuid"] in servers
 
     async def gives_room(self, task: Task) -> bool:
         """A volume is in one server at a time."""
@@ -175,7 +179,8 @@ class VolumeAttachment(ApiKind):
 
     async def remove(self, task: Task) -> None:
         """Detach it."""
-        await task.ask("DELETE", f"{self._path(task)}/{task.properties['volume_id']}")
+        path = f"{self._path(task)}/{task.properties['volume_id']}"
+        await task.ask("DELETE", path, version=SHARES)
 
     async def is_gone(self, task: Task) -> bool:
         """The server does not have it any more."""
@@ -293,6 +298,14 @@ class EncryptedVolumeType(ApiKind):
     async def remove(self, task: Task) -> None:
         """New volumes of the type are not encrypted."""
         await self.ask(task, "DELETE", await self._own_path(task))
+
+
+async def is_shared(task: Task, volume_id: str) -> bool:
+    """Whether several servers may have a volume. They get it one after the other: raises Unavailable while it is another's turn."""
+    seen = (await task.ask("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
+    if seen["multiattach"] and seen["status"] in {"reserved", "attaching", "detaching"}:
+        raise Unavailable("Busy", f"volume {volume_id} is in status {seen['status']}")
+    return bool(seen["multiattach"])
 
 
 async def image(task: Task, name: Any) -> str:

@@ -253,3 +253,26 @@ def test_a_template_may_use_the_type_that_it_stands_for(site: StackSite) -> None
         environment={"resource_registry": {kind: "short.yaml"}},
     )
     assert len(site.told()["value"]) == 3
+
+
+ASKS = {"get_param": "it"}
+PLACE: Any = {"security_groups": ["default"], "networks": [{"port": ASKS, "network": NETWORK}]}
+
+
+@pytest.mark.parametrize(
+    ("kind", "value", "one"),
+    [
+        ("json", {"batch_create": {}}, group(for_test()) | {"update_policy": ASKS}),
+        ("json", {}, group(for_test()) | {"update_policy": {"RollingUpdate": ASKS}}),
+        ("string", "", resource("OS::Nova::Server", flavor="f1", image=IMAGE, **PLACE)),
+    ],
+)
+def test_policies_and_ports_may_be_known_later(
+    site: StackSite, kind: str, value: Any, one: Any
+) -> None:
+    inner = template_of(one=one) | {"parameters": {"it": {"type": kind}}}
+    it = resource("in.yaml", it={"get_attr": ["first", "value"]})
+    template = template_of(first=resource("OS::Heat::Value", value=value), it=it)
+    asked = {"template": template, "files": {"in.yaml": json.dumps(inner)}}
+    assert site.stack("POST", "/stacks/preview", {"stack_name": "one", **asked}).status == 200
+    assert site.make(**asked)["stack_status"] == "CREATE_COMPLETE"
