@@ -20,7 +20,7 @@ import sqlalchemy as sa
 from core import rows
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.rows import Row
-from stackd import exports, restoration, snapshots, stacks
+from stackd import exports, going_back, restoration, snapshots, stacks
 from stackd.cloudformation import change_sets
 from stackd.expressions import Expressions
 from stackd.fault import ODD, TemplateFault
@@ -552,7 +552,9 @@ class Change(Look):
             return
         back = {} if self._stack["former"] is None else {"wanted": self._stack["former"]}
         back |= {"revision": self._stack["revision"] + 1, "begun_us": self._service.now_us()}
-        await self._conclude(IN_PROGRESS, why, action=ROLLBACK, **back)
+        async with self.writing() as db:
+            await going_back.undo(db, self._stack)
+            await self._conclude(IN_PROGRESS, why, action=ROLLBACK, **back)
 
     async def _tell_again(self, design: Design, current: Mapping[str, Row]) -> None:
         """What outputs ask for is as it is now that all is there: a server had no outer address yet when it was ready."""

@@ -57,6 +57,11 @@ def is_owed(said: Row, row: Row) -> bool:
     return bool(said.get("mark")) and (row["data"].get(MARK) != said["mark"] or has_failed)
 
 
+def is_unready(row: Row) -> bool:
+    """Whether a restoration has begun to make a resource that has not come to be."""
+    return MARK in row["data"] and row["status"] != "COMPLETE"
+
+
 def made_of(said: Row, properties: Mapping[str, Any]) -> Mapping[str, Any]:
     """What a resource is asked for with to hold what it held; unless an update has come between that names another source."""
     if HELD not in said:

@@ -17,8 +17,7 @@ from core.rows import Row
 from stackd import handover, restoration, room, stacks
 from stackd.fault import StackFault
 from stackd.kinds.kind import Task
-from stackd.kinds.table import is_broken
-from stackd.restoration import HELD, MARK
+from stackd.restoration import HELD
 from stackd.service import Service
 from stackd.tables import snapshot
 
@@ -101,23 +100,6 @@ async def end_restoration(db: Connection, stack_id: str) -> None:
     for one in await rows.rows(db, every):
         if restoration.of(one["wanted"]):
             await rows.update(db, table, one["id"], {"wanted": {**one["wanted"], "restoring": {}}})
-
-
-async def take_back(db: Connection, stack_id: str, mark: str | None = None) -> None:
-    """What a restoration has replaced, and is there still, takes its place again: of all that has a mark, or else of all that was never ready."""
-    table, former = stacks.RESOURCES, dict[tuple[str, str], Row]()
-    every = table.select().where(table.c.stack_id.in_(stacks.tree(stack_id)))
-    held = await rows.rows(db, every.order_by(table.c.created_us, table.c.id))
-    for old in held:
-        if old["replaced"] and old["action"] != stacks.DELETE and not is_broken(old):
-            former.setdefault((old["stack_id"], old["name"]), old)
-    for new in held:
-        place = new["stack_id"], new["name"]
-        is_made = not new["replaced"] and new["action"] == stacks.CREATE and MARK in new["data"]
-        if is_made and place in former:
-            goes = new["status"] != stacks.COMPLETE or new["data"][MARK] == mark
-            await rows.update(db, table, new["id"], {"replaced": goes})
-            await rows.update(db, table, former[place]["id"], {"replaced": not goes})
 
 
 def _held(resources: Row) -> Iterator[tuple[str, Row]]:

@@ -17,7 +17,7 @@ from core.api.shape import plain_object
 from core.database import Connection
 from core.fair_lock import ASKER
 from core.rows import Row
-from stackd import restoration, snapshots, stacks
+from stackd import going_back, restoration, snapshots, stacks
 from stackd.api import hiding, view
 from stackd.api.finding import found
 from stackd.api.stacks import ONE, check_rest, plainly
@@ -313,9 +313,8 @@ class Resources:
         mark = restoration.of(row["wanted"]).get("mark")
         if row["action"] == stacks.SNAPSHOT:
             await snapshots.end(db, self._service, row, stacks.FAILED, columns["reason"])
-        elif mark and "wanted" in columns:
-            await stacks.break_off(db, self._service, row["id"])
-            await snapshots.take_back(db, row["id"], mark)
+        elif "wanted" in columns and (await going_back.undo(db, row) or mark):
+            await stacks.break_off(db, self._service, row["id"])  # or they would go on with it
 
     def _round(self, row: Row, action: str) -> Row:
         """What begins with something that is done with each resource; nothing when it has been. Raises Fault 409."""

@@ -10,7 +10,7 @@ from core.api.route import Route
 from core.api.shape import Shape, nullable, text
 from core.database import Connection
 from core.rows import Row
-from stackd import handover, restoration, snapshots, stacks
+from stackd import going_back, handover, restoration, snapshots, stacks
 from stackd.api import hiding
 from stackd.api.finding import found
 from stackd.api.stacks import ONE, check_rest, check_rights, checked, plainly, take_over
@@ -98,7 +98,7 @@ class Snapshots:
                 check_rest(stack)  # a change may go back to it
             if row["id"] == restoration.of(stack["wanted"]).get("id"):
                 check_rest(stack)
-                await snapshots.take_back(db, stack["id"])
+                await going_back.take_back(db, stack["id"], restoration.is_unready)
                 await snapshots.end_restoration(db, stack["id"])
             await snapshots.remove(db, self._service, stack, row)
 

@@ -12,7 +12,7 @@ from stackd.fault import TemplateFault
 from stackd.kinds.api import ApiKind, told
 from stackd.kinds.identity import PROJECTS
 from stackd.kinds.kind import IN_PLACE, Property, Task, not_built
-from stackd.stacks import CREATE, SNAPSHOT
+from stackd.stacks import CREATE, SNAPSHOT, named
 
 BASE = "/volume/v3"
 GROWS_IN_USE = "volume 3.42"
@@ -178,7 +178,16 @@ class VolumeAttachment(ApiKind):
         return seen["volume"]["status"] not in {"in-use", "detaching"}
 
     async def remove(self, task: Task) -> None:
-        """Detach it."""
+        """Detach it, unless the one in its place stands for the same."""
+        if task.row["replaced"]:
+            async with task.service.database.read() as db:
+                now = await named(db, task.stack["id"], task.row["name"])
+            server = task.properties["instance_uuid"]
+            if any(
+                one["physical_id"] == task.id and server in one["properties"].values()
+                for one in now
+            ):
+                raise NotFound("NotFound", "it has been attached anew")
         path = f"{self._path(task)}/{task.properties['volume_id']}"
         await task.ask("DELETE", path, version=SHARES)
 

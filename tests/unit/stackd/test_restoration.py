@@ -318,3 +318,42 @@ def test_a_snapshot_can_be_cancelled(site: StackSite, place: str, how: str) -> N
     forget(site, made)
     assert _backups(site) == []
     _taken(site, "second")
+
+
+@pytest.mark.parametrize("is_within", [False, True])
+@pytest.mark.parametrize("looks", range(1, 4))
+def test_a_server_has_its_volume_again_when_one_is_cancelled(
+    site: StackSite, is_within: bool, looks: int
+) -> None:
+    ends: Any = {"instance_uuid": {"get_resource": "server"}, "volume_id": {"get_resource": "a"}}
+    plug = resource("OS::Cinder::VolumeAttachment", **ends)
+    template = template_of(server=SERVER, a=DISK, plug=plug)
+    if is_within:
+        template = template_of(it=resource("OS::Heat::Stack", template=json.dumps(template)))
+    site.make(template)
+    taken, disks = _taken(site, "first"), _disks(site)
+    begin(site, taken)
+    for _ in range(looks):
+        site.settle()
+        site.look()
+    assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
+    attached = site.show(server_of(site)[0])["os-extended-volumes:volumes_attached"]
+    assert {one["id"] for one in attached} == volumes_of(site) == disks
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+def test_any_update_that_goes_back_gives_a_volume_within_back(
+    site: StackSite, is_cancelled: bool
+) -> None:
+    def around(**resources: Any) -> dict[str, Any]:
+        text = json.dumps(template_of(**resources))
+        return template_of(it=resource("OS::Heat::Stack", template=text))
+
+    site.make(around(disk=DISK))
+    held, disks = _write(site, "then"), _disks(site)
+    last = slow(50) if is_cancelled else for_test("disk", fail=True)
+    template = around(disk=resource(DISK["type"], size=1, image=IMAGE), last=last)
+    site.stack("PUT", site.path(), {"template": template, "disable_rollback": False})
+    site.look()
+    status = cancel(site, "cancel_update") if is_cancelled else site.made()["stack_status"]
+    assert (status, _words(site), volumes_of(site)) == ("ROLLBACK_COMPLETE", held, disks)
