@@ -64,3 +64,22 @@ def test_nothing_that_was_typed_is_lost(site: ConsoleSite) -> None:
     assert "Line 2 of the parameters" in wrong.main
     made = person.post("/console/stacks", name="app", template=template, parameters="word=a://b")
     assert "did you mean word" in person.until(urlsplit(made.url).path, "a://b").text
+
+
+def test_stacks_within_are_reached_and_only_what_can_be_changed_has_a_form(
+    site: ConsoleSite,
+) -> None:
+    """A group leads to its members and back; neither they nor a deleted stack take a change."""
+    person = Person(site, "demo", "demo")
+    group = "{type: OS::Heat::ResourceGroup, properties: {resource_def: {type: OS::Heat::None}}}"
+    template = TEMPLATE.replace("resources:", f"resources:\n  group: {group}")
+    place = urlsplit(person.post("/console/stacks", name="app", template=template).url).path
+    outer = person.until(place, "app create complete")
+    assert "Change it" in outer.main
+    [link] = outer.values("//td/a/@href")
+    inner = person.get(link)
+    assert "OS::Heat::None" in inner.main
+    assert place in inner.values("//p[@class='crumbs']/a/@href")
+    assert "Change it" not in inner.main
+    person.post("/console/stacks/delete", stack=place.rpartition("/")[2], sure="yes")
+    assert "Change it" not in person.until(place, "It is deleted").main
