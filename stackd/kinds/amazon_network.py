@@ -183,7 +183,7 @@ async def outer_network(task: Task) -> str:
 
 
 async def default_network(task: Task) -> str | None:
-    """What stands for Amazon's default VPC: the one network for the project's servers that no stack has made, if there is just one."""
+    """What stands for Amazon's default VPC: the one network for the project's servers that no stack has made, if any. Raises Refused if there are several."""
     found: dict[str, Row] = {}
     for whose in (f"project_id={task.stack['project_id']}", "shared=true"):
         asked = f"{BASE}/networks?{whose}&router:external=false&admin_state_up=true"
@@ -194,7 +194,11 @@ async def default_network(task: Task) -> str | None:
     async with task.service.database.read() as db:
         of_stacks = {row["physical_id"] for row in await rows.rows(db, statement)}
     others = [name for name, one in found.items() if one["subnets"] and name not in of_stacks]
-    return others[0] if len(others) == 1 else None
+    if len(others) > 1:
+        names = ", ".join(sorted(found[one]["name"] or one for one in others))
+        text = f"no subnet is named, and several networks could stand for the default VPC: {names}"
+        raise Refused("NoDefaultVpc", text)
+    return others[0] if others else None
 
 
 class RouteTable(Kind):

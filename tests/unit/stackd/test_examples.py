@@ -186,3 +186,16 @@ def test_an_instance_without_a_subnet_is_not_on_the_network_of_a_stack(site: Sta
     assert shown["stack_status"] == "CREATE_COMPLETE", shown["stack_status_reason"]
     made = site.show(site.resources()["server"]["physical_resource_id"])
     assert list(made["addresses"]) == ["private"]
+
+
+def test_an_instance_without_a_subnet_says_between_which_networks_it_cannot_choose(
+    site: StackSite,
+) -> None:
+    """In words that a template can follow: it has no place for the "Network ID" that the Compute API asks for."""
+    net = resource("OS::Neutron::Net", name="other")
+    subnet = resource("OS::Neutron::Subnet", network={"get_resource": "net"}, cidr="10.9.0.0/24")
+    site.make(template_of(net=net, subnet=subnet))
+    assert site.stack("DELETE", f"{site.path()}/abandon").status == 200
+    server = resource("AWS::EC2::Instance", ImageId=IMAGE, InstanceType="f1")
+    reason = site.make(template_of(server=server))["stack_status_reason"]
+    assert reason.endswith("several networks could stand for the default VPC: other, private")
