@@ -121,6 +121,9 @@ class Snapshots:
         async with self._database.write() as db:
             stack, _ = await self._one(db, call)
             check_rest(stack)
+            if stack["action"] == stacks.SUSPEND:  # a server that sleeps is not rebuilt
+                text_ = "Restoring a stack when it is suspended is not supported: resume it first."
+                raise StackFault(400, "NotSupported", text_)
             await take_over(self._service, db, call, stack)
             former = {"wanted": wanted, "former": restoration.stopped(stack["wanted"])}
             await self._begin(db, stack, stacks.RESTORE, **former)

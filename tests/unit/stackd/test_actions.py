@@ -29,6 +29,20 @@ def test_servers_are_suspended_and_resumed(site: StackSite) -> None:
     assert [row["id"] for row in site.call("GET", "/servers").body["servers"]] == [one["id"]]
 
 
+def test_a_stack_that_sleeps_is_not_restored(site: StackSite) -> None:
+    """It would fail at its server, and then no resumption would wake that."""
+    server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
+    site.make(template_of(server=server))
+    taken = site.stack("POST", f"{site.path()}/snapshots", {"name": "first"}).body["id"]
+    assert site.made()["stack_status"] == "SNAPSHOT_COMPLETE"
+    path = f"{site.path()}/snapshots/{taken}/restore"
+    assert act(site, "suspend") == "SUSPEND_COMPLETE"
+    assert site.stack("POST", path).status == 400
+    assert act(site, "resume") == "RESUME_COMPLETE"
+    assert site.stack("POST", path).status == 202
+    assert site.made()["stack_status"] == "RESTORE_COMPLETE"
+
+
 def test_in_a_group_only_what_is_not_well_is_replaced(site: StackSite) -> None:
     """Whether it has never been made, or has gone since; unless the whole group is marked."""
     group = resource("OS::Heat::ResourceGroup", count=3, resource_def=for_test(fail="%index%"))
