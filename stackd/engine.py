@@ -85,8 +85,6 @@ class Change(Look):
         for row in held:
             if row["status"] == IN_PROGRESS and not await self._follow(row):
                 return
-        if self._stack["action"] == ROLLBACK:
-            await self._revive(held)
         held = [row for row in held if row["action"] != "GONE"]
         if self._stack["action"] == DELETE or self._goes_back_to_nothing():
             if await self._remove(held):
@@ -106,22 +104,6 @@ class Change(Look):
 
     def _goes_back_to_nothing(self) -> bool:
         return bool(self._stack["action"] == ROLLBACK and self._stack["former"] is None)
-
-    async def _revive(self, held: list[Row]) -> None:
-        """What an update has replaced is there still, with all that it holds: it takes its place again."""
-        for old in [row for row in held if row["replaced"] and row["status"] == COMPLETE]:
-            for new in held:
-                same = new["name"] == old["name"] and not new["replaced"]
-                if (
-                    same
-                    and new["created_us"] > old["created_us"]
-                    and new["revision"] < self._stack["revision"]
-                ):
-                    async with self.writing() as db:
-                        for row, replaced in ((old, False), (new, True)):
-                            row["replaced"] = replaced
-                            await rows.update(db, RESOURCES, row["id"], {"replaced": replaced})
-                    break
 
     # -- towards what is wanted ----------------------------------------------------------------
 
@@ -553,7 +535,7 @@ class Change(Look):
         back = {} if self._stack["former"] is None else {"wanted": self._stack["former"]}
         back |= {"revision": self._stack["revision"] + 1, "begun_us": self._service.now_us()}
         async with self.writing() as db:
-            await going_back.undo(db, self._stack)
+            await going_back.undo(db, self._stack["id"])
             await self._conclude(IN_PROGRESS, why, action=ROLLBACK, **back)
 
     async def _tell_again(self, design: Design, current: Mapping[str, Row]) -> None:

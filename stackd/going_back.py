@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Callable
 
 from core import rows
@@ -9,25 +10,33 @@ from core.database import Connection
 from core.rows import Row
 from stackd import stacks
 from stackd.kinds.table import is_broken
+from stackd.stacks import PAST
 
 
-async def take_back(db: Connection, stack_id: str, goes: Callable[[Row], bool]) -> bool:
-    """Each new resource that `goes` gives way to the one before it, if that is well; whether any did in a stack within."""
-    table, former, is_within = stacks.RESOURCES, dict[tuple[str, str], Row](), False
+async def take_back(db: Connection, stack_id: str, goes: Callable[[Row, list[Row]], bool]) -> None:
+    """Each resource that `goes`, asked with those that have had its name, gives way to the one before it; also in stacks within."""
+    table, others = stacks.RESOURCES, defaultdict[tuple[str, str], list[Row]](list)
     every = table.select().where(table.c.stack_id.in_(stacks.tree(stack_id)))
     held = await rows.rows(db, every.order_by(table.c.created_us, table.c.id))
     for old in held:
-        if old["replaced"] and old["action"] != stacks.DELETE and not is_broken(old):
-            former[old["stack_id"], old["name"]] = old
+        if old["replaced"]:
+            others[old["stack_id"], old["name"]].append(old)
     for new in held:
-        before = former.get((new["stack_id"], new["name"]))
-        if before and not new["replaced"] and new["action"] == stacks.CREATE and goes(new):
+        older = others[new["stack_id"], new["name"]]
+        if not new["replaced"] and goes(new, older) and (before := _before(older)):
+            data = {key: one for key, one in before["data"].items() if key != PAST}
             await rows.update(db, table, new["id"], {"replaced": True})
-            await rows.update(db, table, before["id"], {"replaced": False})
-            is_within |= new["stack_id"] != stack_id
-    return is_within
+            await rows.update(db, table, before["id"], {"replaced": False, "data": data})
 
 
-async def undo(db: Connection, stack: Row) -> bool:
-    """The same for all that the change of a stack has made, which is about to be rolled back."""
-    return await take_back(db, stack["id"], lambda new: new["created_us"] >= stack["begun_us"])
+def _before(older: list[Row]) -> Row | None:
+    """The one that the last change began with; if that is not well, the latest of earlier times that is. Pure."""
+    first = [row for row in older if PAST not in row["data"]][:1]
+    several = first + [row for row in reversed(older) if PAST in row["data"]]
+    well = (row for row in several if row["action"] != stacks.DELETE and not is_broken(row))
+    return next(well, None)
+
+
+async def undo(db: Connection, stack_id: str) -> None:
+    """The same for all that the change of a stack has replaced, which is about to be rolled back."""
+    await take_back(db, stack_id, lambda _, older: any(PAST not in row["data"] for row in older))

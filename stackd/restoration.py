@@ -59,7 +59,7 @@ def is_owed(said: Row, row: Row) -> bool:
 
 def is_unready(row: Row) -> bool:
     """Whether a restoration has begun to make a resource that has not come to be."""
-    return MARK in row["data"] and row["status"] != "COMPLETE"
+    return MARK in row["data"] and row["action"] == "CREATE" and row["status"] != "COMPLETE"
 
 
 def made_of(said: Row, properties: Mapping[str, Any]) -> Mapping[str, Any]:

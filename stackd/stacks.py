@@ -27,6 +27,7 @@ CHECK, SUSPEND, RESUME = "CHECK", "SUSPEND", "RESUME"
 SNAPSHOT, RESTORE = "SNAPSHOT", "RESTORE"
 ADOPT = "ADOPT"  # it takes up what there is
 INIT = "INIT"  # a stack that has a change set and nothing else; a resource that was not found yet
+PAST = "past"  # in a resource's data: it had been replaced before the last change began
 FOR_EVER_S = 10 * 365 * 86_400
 DEPTH_MAX = 5
 STACKS_MAX = 512  # of a project, nested ones left out
@@ -172,11 +173,20 @@ async def change(db: Connection, service: Service, row: Row, **columns: Any) -> 
     """Change a stack; what it does and how that stands is an event."""
     if "wanted" in columns:
         columns["brief"] = brief_of(columns["wanted"], hid=row["brief"].get("hides", True))
+    if "former" in columns and row["status"] != IN_PROGRESS:  # else it goes back as far as before
+        await _leave_behind(db, row["id"])
     await rows.update(db, TABLE, row["id"], columns)
     after = {**row, **columns}
     if {"action", "status"} & columns.keys():
         await note(db, service, after, None)
     return after
+
+
+async def _leave_behind(db: Connection, stack_id: str) -> None:
+    """What earlier changes have replaced is not what the one that begins goes back to."""
+    left = RESOURCES.select().where(RESOURCES.c.stack_id.in_(tree(stack_id)), RESOURCES.c.replaced)
+    for one in await rows.rows(db, left):
+        await rows.update(db, RESOURCES, one["id"], {"data": {**one["data"], PAST: True}})
 
 
 async def break_off(db: Connection, service: Service, owner_id: str) -> None:

@@ -17,7 +17,7 @@ from core.api.shape import plain_object
 from core.database import Connection
 from core.fair_lock import ASKER
 from core.rows import Row
-from stackd import going_back, restoration, snapshots, stacks
+from stackd import going_back, snapshots, stacks
 from stackd.api import hiding, view
 from stackd.api.finding import found
 from stackd.api.stacks import ONE, check_rest, plainly
@@ -310,10 +310,10 @@ class Resources:
 
     async def _stop(self, db: Connection, row: Row, columns: Row) -> None:
         """What ends with an action that is cancelled, after which the stack has these columns."""
-        mark = restoration.of(row["wanted"]).get("mark")
         if row["action"] == stacks.SNAPSHOT:
             await snapshots.end(db, self._service, row, stacks.FAILED, columns["reason"])
-        elif "wanted" in columns and (await going_back.undo(db, row) or mark):
+        elif "wanted" in columns:
+            await going_back.undo(db, row["id"])
             await stacks.break_off(db, self._service, row["id"])  # or they would go on with it
 
     def _round(self, row: Row, action: str) -> Row:

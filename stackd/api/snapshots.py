@@ -98,7 +98,9 @@ class Snapshots:
                 check_rest(stack)  # a change may go back to it
             if row["id"] == restoration.of(stack["wanted"]).get("id"):
                 check_rest(stack)
-                await going_back.take_back(db, stack["id"], restoration.is_unready)
+                await going_back.take_back(
+                    db, stack["id"], lambda new, _: restoration.is_unready(new)
+                )
                 await snapshots.end_restoration(db, stack["id"])
             await snapshots.remove(db, self._service, stack, row)
 

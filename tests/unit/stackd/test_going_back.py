@@ -1,0 +1,76 @@
+"""Of several that have had one name, a rollback brings back the one that the stack had when its change began."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from tests.compute_site import IMAGE
+from tests.stack_site import StackSite, for_test, resource, slow, template_of
+from tests.unit.stackd.test_restoration import cancel, volumes_of
+from tests.unit.stackd.test_snapshots import DISK, _disks, _words, _write
+
+SOURCES: tuple[dict[str, Any], ...] = ({}, {"image": IMAGE}, {"availability_zone": "nova"})
+everywhere = pytest.mark.parametrize("is_within", [False, True])
+
+
+def around(**resources: Any) -> dict[str, Any]:
+    """A stack within."""
+    return resource("OS::Heat::Stack", template=json.dumps(template_of(**resources)))
+
+
+def version(number: int, is_within: bool, **more: Any) -> dict[str, Any]:
+    """Each has a volume that cannot be that of another."""
+    held = {"disk": resource(DISK["type"], size=1, **SOURCES[number]), **more}
+    return template_of(it=around(**held)) if is_within else template_of(**held)
+
+
+def begin(site: StackSite, template: Any) -> None:
+    """An update has come as far as it can without waiting."""
+    assert site.stack("PUT", site.path(), {"template": template}).status == 202
+    for _ in range(2):
+        site.look()
+        site.settle()
+
+
+@everywhere
+@pytest.mark.parametrize("last", [1, 2])
+def test_after_one_that_was_stopped(site: StackSite, is_within: bool, last: int) -> None:
+    """Its volume has been in use since."""
+    site.make(version(0, is_within))
+    begin(site, version(1, is_within, slow=slow(50)))
+    assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
+    held, disks = _write(site, "used"), _disks(site)
+    begin(site, version(last, is_within, slow=slow(50), more=slow(50)))
+    assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
+    assert (_words(site), volumes_of(site)) == (held, disks)
+
+
+@everywhere
+def test_after_one_that_was_superseded(site: StackSite, is_within: bool) -> None:
+    site.make(version(0, is_within), disable_rollback=False)
+    held, disks = _write(site, "used"), _disks(site)
+    begin(site, version(1, is_within, slow=slow(50)))
+    failed = site.change(version(2, is_within, bad=for_test("disk", fail=True)))
+    assert failed["stack_status"] == "ROLLBACK_COMPLETE"
+    assert (_words(site), volumes_of(site)) == (held, disks)
+
+
+def test_a_stack_within_does_not_go_on_with_what_is_cancelled(site: StackSite) -> None:
+    """Also while its turn to go back has not come: it would remove its volume."""
+    first = slow(50, action="update", value="a")
+    site.make(template_of(first=first, it=around(disk=DISK) | {"depends_on": "first"}))
+    held = _write(site, "used")
+    other = around(wait=slow(5), disk=resource(DISK["type"], "wait", size=1, image=IMAGE))
+    begin(site, template_of(first=for_test(value="b"), it=other))
+    assert (cancel(site, "cancel_update"), _words(site)) == ("ROLLBACK_COMPLETE", held)
+
+
+def test_a_stack_within_that_was_complete_has_removed_what_it_replaced(site: StackSite) -> None:
+    site.make(version(0, is_within=True), disable_rollback=False)
+    disks, template = _disks(site), version(1, is_within=True)
+    template["resources"]["bad"] = for_test("it", fail=True)
+    assert site.change(template)["stack_status"] == "ROLLBACK_COMPLETE"
+    assert len(volumes_of(site) - disks) == len(volumes_of(site)) == 1
