@@ -30,7 +30,7 @@ from stackd.kinds.table import check_external, fate, is_broken, kind_of, propert
 from stackd.look import Look, failure
 from stackd.restoration import MARK
 from stackd.rights import admins_of
-from stackd.round import ROUNDS, Round, drift, is_there
+from stackd.round import Round, drift, is_there
 from stackd.service import Service
 from stackd.stacks import (
     ADOPT,
@@ -43,6 +43,7 @@ from stackd.stacks import (
     INIT,
     RESOURCES,
     ROLLBACK,
+    ROUNDS,
     SNAPSHOT,
     UPDATE,
 )

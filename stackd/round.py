@@ -14,11 +14,20 @@ from stackd.fault import ODD
 from stackd.kinds.kind import NeedsAdmin, Task
 from stackd.kinds.table import is_broken, kind_of
 from stackd.look import Look, failure
-from stackd.stacks import CHECK, COMPLETE, FAILED, IN_PROGRESS, RESOURCES, RESUME, SNAPSHOT, SUSPEND
+from stackd.stacks import (
+    CHECK,
+    COMPLETE,
+    FAILED,
+    IN_PROGRESS,
+    INIT,
+    RESOURCES,
+    ROUNDS,
+    SNAPSHOT,
+    SUSPEND,
+)
 from stackd.wanted import Design
 
 log = logging.getLogger("ringstack.stacks")
-ROUNDS = (CHECK, SUSPEND, RESUME, SNAPSHOT)
 
 
 class Round(Look):
@@ -54,10 +63,13 @@ class Round(Look):
             return
         failed = [row for row in there if row["status"] != COMPLETE]
         if action in {CHECK, SNAPSHOT}:  # who was not asked is not well, and in no snapshot
-            failed = [row for row in held if row["status"] != COMPLETE]
+            failed = [row for row in held if row["status"] != COMPLETE or row["action"] == INIT]
         status, reason = COMPLETE, f"Stack {action} completed successfully"
         if failed:
-            status, reason = FAILED, failure(action, failed[0], failed[0]["reason"])
+            status, reason = (
+                FAILED,
+                failure(action, failed[0], failed[0]["reason"] or "not found yet"),
+            )
         elif waiting:  # they were never asked
             status, reason = FAILED, f"{action.title()} timed out"
         await self._conclude(status, reason)
@@ -67,6 +79,8 @@ class Round(Look):
         async with self.writing() as db:
             if self._stack["action"] == SNAPSHOT:
                 await snapshots.end(db, self._service, self._stack, status, reason)
+            elif status == FAILED:
+                await stacks.break_off(db, self._service, self._stack["id"])
             await super()._conclude(status, reason, **columns)
 
     async def _begin(self, row: Row) -> None:
@@ -91,7 +105,8 @@ class Round(Look):
     async def _see_after(self, row: Row) -> None:
         try:
             if await kind_of(row["kind"], row["name"]).has_acted(self._task(row), row["action"]):
-                await self._settle(row, status=COMPLETE)
+                well = {"marked": False} if row["data"].get("marked") else None
+                await self._settle(row, status=COMPLETE, more=well)
         except Refused as error:
             await self._settle(row, status=FAILED, reason=error.message)
         except Unavailable as error:
@@ -119,6 +134,6 @@ async def drift(design: Design, task: Task, target: str) -> dict[str, Any]:
 
 
 def is_there(row: Row) -> bool:
-    """Whether it can be asked anything: it has been made, and no change of it has failed or goes on. Pure."""
+    """Whether it can be asked anything: it has been made or found, and no change of it has failed or goes on. Pure."""
     is_whole = row["status"] == COMPLETE or (row["status"] == FAILED and row["action"] in ROUNDS)
-    return is_whole and row["physical_id"] is not None
+    return is_whole and row["physical_id"] is not None and row["action"] != INIT

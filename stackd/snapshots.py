@@ -70,13 +70,6 @@ async def end(db: Connection, service: Service, stack: Row, status: str, reason:
         await stacks.break_off(db, service, stack["id"])
     if stack["owner_id"] is not None:
         return
-    held = stacks.RESOURCES.c  # nobody sees after them, and the next action is to ask them
-    left = held.action == stacks.SNAPSHOT, held.status == stacks.IN_PROGRESS
-    inside, ended = (
-        held.stack_id.in_(stacks.tree(stack["id"])),
-        {"status": status, "reason": reason},
-    )
-    await rows.update_where(db, stacks.RESOURCES, ended, inside, *left)
     data = await handover.told(db, await stacks.get(db, stack["id"]))
     data |= {name: stack["wanted"].get(name, ()) for name in GIVEN}
     mine = (TABLE.c.stack_id == stack["id"], TABLE.c.status == stacks.IN_PROGRESS)

@@ -25,6 +25,8 @@ IN_PROGRESS, COMPLETE, FAILED = "IN_PROGRESS", "COMPLETE", "FAILED"
 CREATE, UPDATE, DELETE, ROLLBACK = "CREATE", "UPDATE", "DELETE", "ROLLBACK"
 CHECK, SUSPEND, RESUME = "CHECK", "SUSPEND", "RESUME"
 SNAPSHOT, RESTORE = "SNAPSHOT", "RESTORE"
+ROUNDS = (CHECK, SUSPEND, RESUME, SNAPSHOT)  # they change no resource
+BROKEN_OFF = "it was broken off"  # a reason that says nothing of how well a resource is
 ADOPT = "ADOPT"  # it takes up what there is
 INIT = "INIT"  # a stack that has a change set and nothing else; a resource that was not found yet
 PAST = "past"  # in a resource's data: it had been replaced before the last change began
@@ -191,14 +193,18 @@ async def _leave_behind(db: Connection, stack_id: str) -> None:
 
 async def break_off(db: Connection, service: Service, owner_id: str) -> None:
     """What is still being done in a stack that has failed, and in those within it, waits until somebody asks for more."""
-    waiting = sa.select(RESOURCES.c.id).where(
-        RESOURCES.c.stack_id == owner_id, RESOURCES.c.status == IN_PROGRESS
-    )
+    at_it = RESOURCES.c.stack_id == owner_id, RESOURCES.c.status == IN_PROGRESS
+    waiting = sa.select(RESOURCES.c.id).where(*at_it)
     table = deployment.deployment
     columns = {"status": FAILED, "status_reason": "Nobody waits for it any more."}
     await rows.update_where(
         db, table, columns, table.c.id.in_(waiting), table.c.status == IN_PROGRESS
     )
+    asked = RESOURCES.c.action.in_(
+        ROUNDS
+    )  # nobody sees after them, and the next action is to ask them
+    ended = {"status": FAILED, "reason": BROKEN_OFF}
+    await rows.update_where(db, RESOURCES, ended, *at_it, asked)
     for inner in await rows.among(db, TABLE, "owner_id", [owner_id], "created_us"):
         if inner["status"] == IN_PROGRESS and inner["action"] != DELETE:
             text = f"Stack {inner['action']} cancelled: the stack around it has failed"

@@ -31,7 +31,6 @@ from stackd.service import Service
 
 ROUNDS = {"suspend": stacks.SUSPEND, "resume": stacks.RESUME, "check": stacks.CHECK}
 ACTIONS = (*ROUNDS, "cancel_update", "cancel_without_rollback")
-CANCELLED = (stacks.CREATE, stacks.UPDATE, stacks.RESTORE, stacks.SNAPSHOT)
 EVENTS_LISTED_MAX = 5000  # in one answer; a marker leads to more
 OF_RESOURCES = {  # filters of a list, with their columns
     **{name: name for name in ("name", "type", "status", "action", "id")},
@@ -285,7 +284,7 @@ class Resources:
         }
 
     async def act(self, call: Call) -> Answer:
-        """Stop a change or a snapshot, with or without going back; check, suspend or resume all resources."""
+        """Stop what is being done, with or without going back; check, suspend or resume all resources."""
         if len(call.body) != 1:
             raise bad_request("Action specified must be exactly one of " + ", ".join(ACTIONS))
         action = next(iter(call.body))
@@ -303,8 +302,6 @@ class Resources:
             if columns:
                 columns |= {"revision": row["revision"] + 1, "begun_us": self._service.now_us()}
                 row = await stacks.change(db, self._service, row, **columns)
-                if row["status"] == stacks.FAILED:
-                    await stacks.break_off(db, self._service, row["id"])
                 await stacks.go_on(db, self._service, row)
         return Answer(None, 202)
 
@@ -312,9 +309,29 @@ class Resources:
         """What ends with an action that is cancelled, after which the stack has these columns."""
         if row["action"] == stacks.SNAPSHOT:
             await snapshots.end(db, self._service, row, stacks.FAILED, columns["reason"])
-        elif "wanted" in columns:
+            return
+        if "wanted" in columns:
             await going_back.undo(db, row["id"])
-            await stacks.break_off(db, self._service, row["id"])  # or they would go on with it
+        else:
+            await self._stop_removals(db, row["id"])
+        await stacks.break_off(db, self._service, row["id"])  # or those within would go on with it
+
+    async def _stop_removals(self, db: Connection, stack_id: str) -> None:
+        """Stacks within, and guests, are asked anew by the next removal. What another service is removing goes all the same."""
+        ended = {"status": stacks.FAILED, "reason": stacks.BROKEN_OFF}
+        held, table = stacks.RESOURCES.c, stacks.TABLE.c
+        going = held.action == stacks.DELETE, held.status == stacks.IN_PROGRESS
+        every = stacks.RESOURCES.select().where(held.stack_id.in_(stacks.tree(stack_id)), *going)
+        for one in await rows.rows(db, every):
+            its = table.id == one["physical_id"], table.owner_id == one["stack_id"]
+            inner = await rows.first(db, stacks.TABLE.select().where(*its))
+            if kind_of(one["kind"], one["name"]).only_waits and not (inner and inner["deleted_us"]):
+                await rows.update(db, stacks.RESOURCES, one["id"], ended)
+            if inner is not None and inner["status"] == stacks.IN_PROGRESS:
+                await stacks.change(
+                    db, self._service, inner, **ended, revision=inner["revision"] + 1
+                )
+                await stacks.break_off(db, self._service, inner["id"])
 
     def _round(self, row: Row, action: str) -> Row:
         """What begins with something that is done with each resource; nothing when it has been. Raises Fault 409."""
@@ -359,9 +376,8 @@ def _filters(call: Call, columns: Mapping[str, str]) -> dict[str, list[str]]:
 
 
 def _cancelled(row: Row, *, goes_back: bool) -> Row:
-    """What becomes of a stack whose change is broken off. Raises Fault 400."""
-    is_busy = row["status"] == stacks.IN_PROGRESS
-    if not is_busy or row["action"] not in CANCELLED:
+    """What becomes of a stack whose action is broken off. Raises Fault 400."""
+    if row["status"] != stacks.IN_PROGRESS:
         raise bad_request("Cancelling update when stack is not in progress is not allowed")
     text = f"Stack {row['action']} cancelled by user"
     if goes_back and row["action"] in {stacks.UPDATE, stacks.RESTORE}:

@@ -554,9 +554,8 @@ def _check_change(row: Row) -> bool:
     is_changed = row["status"] == stacks.IN_PROGRESS and row["action"] in CHANGES
     if not is_changed:
         check_rest(row)
-    if row["action"] in {stacks.SUSPEND, stacks.DELETE}:
-        state = {stacks.SUSPEND: "suspended", stacks.DELETE: "deleting"}[row["action"]]
-        text_ = f"Updating a stack when it is {state} is not supported."
+    if (row["action"], row["status"]) == (stacks.SUSPEND, stacks.COMPLETE):
+        text_ = "Updating a stack when it is suspended is not supported."
         raise StackFault(400, "NotSupported", text_)
     return is_changed
 

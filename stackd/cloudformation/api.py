@@ -255,15 +255,23 @@ class CloudFormation:
             raise invalid(NO_UPDATE)
         if "DisableRollback" in given:
             body["disable_rollback"] = _is_true(given["DisableRollback"])
-        await self._ask(call, "PUT", f"stacks/{row['id']}/{row['id']}", body)
+        await self._update(call, row, body)
         return {"StackId": view.arn_of(row, self._region)}
 
+    async def _update(self, call: Call, row: Row, body: Any) -> None:
+        """Amazon's stacks do not come back from a removal that has failed. Raises QueryFault."""
+        if (row["action"], row["status"]) == (stacks.DELETE, stacks.FAILED):
+            raise invalid(f"Stack:{row['name']} is in DELETE_FAILED state and can not be updated.")
+        await self._ask(call, "PUT", f"stacks/{row['id']}/{row['id']}", body)
+
     async def cancel(self, call: Call, given: Given) -> None:
-        """CancelUpdateStack."""
-        async with self._database.read() as db:
+        """CancelUpdateStack: of an update alone, never of the rollback that it has just become."""
+        async with self._database.together() as db:
             row = await self._stack(db, call, given.get("StackName"))
-        path = f"stacks/{row['id']}/{row['id']}/actions"
-        await self._ask(call, "POST", path, {"cancel_update": None})
+            if row["action"] not in {stacks.UPDATE, stacks.RESTORE}:
+                raise invalid("CancelUpdateStack cannot be called from current stack status")
+            path = f"stacks/{row['id']}/{row['id']}/actions"
+            await self._ask(call, "POST", path, {"cancel_update": None})
 
     async def delete(self, call: Call, given: Given) -> None:
         """DeleteStack: one that is not there is deleted."""
@@ -587,7 +595,7 @@ class CloudFormation:
         body = dict(row["request"])
         if "DisableRollback" in given:
             body["disable_rollback"] = _is_true(given["DisableRollback"])
-        await self._ask(call, "PUT", f"stacks/{owner['id']}/{owner['id']}", body)
+        await self._update(call, owner, body)
         async with self._database.write() as db:
             await change_sets.forget(db, owner["id"])
         return {}

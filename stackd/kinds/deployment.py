@@ -138,9 +138,11 @@ class Deployment(Handle):
     async def is_ready(self, task: Task) -> bool:
         """When the agent has answered. Raises Refused with its words when that was a failure."""
         row = await self._row(task)
-        if row is not None and row["status"] == "FAILED":
+        if row is None or (row["action"] in stacks.ROUNDS and row["action"] != task.row["action"]):
+            return True  # what came of an earlier suspension is no answer to this
+        if row["status"] == "FAILED":
             raise Refused("Failed", f"Deployment to server failed: {row['status_reason']}")
-        return row is None or bool(row["status"] == "COMPLETE")
+        return bool(row["status"] == "COMPLETE")
 
     def heard(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
         """The agent's answer."""

@@ -16,7 +16,7 @@ import sqlalchemy as sa
 from computed import keys
 from core import rows
 from core.database import Connection
-from core.errors import Conflict, NotFound, Refused
+from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.rows import Row
 from stackd import deployments, guest_text
 from stackd.fault import TemplateFault
@@ -452,12 +452,16 @@ class Server(ApiKind):
         return {**task.row["metadata"], "deployments": await deployments.told_of(db, held)}
 
     async def act(self, task: Task, action: str) -> None:
-        """It is suspended and resumed if it is not already."""
+        """It is suspended and resumed if it is not already. Raises Unavailable while it is at something, perhaps of an action that was cancelled."""
         if action == CHECK:
             await self.check(task)
-        elif action == SNAPSHOT:
+            return
+        seen = await self.seen(task)
+        if doing := seen["OS-EXT-STS:task_state"]:
+            raise Unavailable("Busy", f"it is in task state {doing}")
+        if action == SNAPSHOT:
             await self._snapshot(task)
-        elif (await self.seen(task))["status"] != ACTED[action]:
+        elif seen["status"] != ACTED[action]:
             await task.ask("POST", f"{self.path}/{task.id}/action", {action.lower(): None})
 
     async def _snapshot(self, task: Task) -> None:

@@ -107,16 +107,19 @@ class Volume(ApiKind):
             await task.ask("POST", f"{self.path}/{task.id}/action", body)
 
     async def act(self, task: Task, action: str) -> None:
-        """A backup of it, attached or not."""
+        """A backup of it, attached or not. Raises Unavailable while another is being made."""
         if action != SNAPSHOT:
             await super().act(task, action)
             return
+        seen = await self.seen(task)
+        if seen["status"] == "backing-up":
+            raise Unavailable("Busy", "it is in status backing-up")
         body = {"volume_id": task.id, "name": task.own_name(), "force": True}
         made = (await task.ask("POST", BACKUPS, {"backup": body}))["backup"]["id"]
         held = {"path": BACKUPS, "id": made, "property": "backup_id"}
         sources = ("image", "imageRef", "snapshot_id", "backup_id")
         held["instead_of"] = {name: task.properties[name] for name in sources}
-        task.data["snapshot"] = {**held, "size": (await self.seen(task))["size"]}
+        task.data["snapshot"] = {**held, "size": seen["size"]}
 
     async def has_acted(self, task: Task, action: str) -> bool:
         """When the backup is there."""

@@ -1,0 +1,157 @@
+"""Whatever is being done with a stack can be cancelled, and everything can be asked of it afterwards."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from stackd.engine import Change
+from tests.stack_site import StackSite, for_test, resource, slow, template_of
+from tests.unit.stackd import test_deployments
+from tests.unit.stackd.test_actions import act
+from tests.unit.stackd.test_going_back import around, begin, everywhere, version
+from tests.unit.stackd.test_restoration import cancel, server_of, volumes_of
+from tests.unit.stackd.test_snapshots import DISK, SERVER, _disks, _taken, _words, _write
+
+WAYS = ("cancel_update", "cancel_without_rollback")
+OTHER: dict[str, Any] = {"Resources": {"a": {"Type": "OS::Heat::None"}}}
+
+
+def ask(site: StackSite, action: str) -> None:
+    """Have it begun."""
+    if action == "delete":
+        reply = site.stack("DELETE", site.path())
+    elif action == "snapshot":
+        reply = site.stack("POST", f"{site.path()}/snapshots", {})
+    else:
+        reply = site.stack("POST", f"{site.path()}/actions", {action: None})
+    assert reply.status < 300, reply
+
+
+def stop(site: StackSite, action: str, how: str = WAYS[0]) -> None:
+    """It has failed at once, and no stack within is at anything."""
+    site.look()
+    ask(site, how)
+    assert site.seen_stack()["stack_status"] == f"{action.upper()}_FAILED"
+    assert site.stack("GET", "/stacks?show_nested=1&status=IN_PROGRESS").body["stacks"] == []
+
+
+def all_in(site: StackSite, column: str) -> dict[str, str]:
+    """Something of each resource, by its name."""
+    held = site.stack("GET", f"{site.path()}/resources?nested_depth=2").body["resources"]
+    return {one["resource_name"]: one[column] for one in held}
+
+
+@pytest.mark.parametrize("action", ["check", "suspend", "resume", "snapshot"])
+@pytest.mark.parametrize("then", ["check", "suspend", "resume", "update", "delete"])
+def test_a_round_leaves_all_as_well_as_it_was(site: StackSite, action: str, then: str) -> None:
+    waits = slow(5, action=action)
+    template = template_of(outer=waits, it=around(inner=waits, after=for_test("inner")))
+    site.make(template)
+    before = all_in(site, "physical_resource_id")
+    ask(site, action)
+    stop(site, action, WAYS[len(then) % 2])
+    if then == "update":
+        site.change(template)
+    else:
+        ask(site, then)
+    assert site.made()["stack_status"] == f"{then.upper()}_COMPLETE"
+    if then != "delete":
+        assert all_in(site, "physical_resource_id") == before
+    if then not in {"update", "delete"}:
+        assert set(all_in(site, "resource_status").values()) == {f"{then.upper()}_COMPLETE"}
+
+
+def test_a_mark_that_a_check_has_ended_does_not_come_back(site: StackSite) -> None:
+    template = template_of(it=around(disk=DISK, waits=slow(5, action="check")))
+    site.make(template)
+    held = _write(site, "used")
+    site.stack("PATCH", f"{site.path()}/resources/it", {"mark_unhealthy": True})
+    assert act(site, "check") == "CHECK_COMPLETE"
+    ask(site, "check")
+    stop(site, "check")
+    assert (site.change(template)["stack_status"], _words(site)) == ("UPDATE_COMPLETE", held)
+
+
+@pytest.mark.parametrize("action", ["suspend", "snapshot"])
+def test_the_next_action_waits_for_what_a_service_is_still_at(site: StackSite, action: str) -> None:
+    site.make(template_of(server=SERVER, disk=DISK))
+    ask(site, action)
+    stop(site, action)
+    then = "resume" if action == "suspend" else action
+    ask(site, then)
+    assert site.made()["stack_status"] == f"{then.upper()}_COMPLETE"
+    site.settle()
+    assert site.status(server_of(site)[0]) == "ACTIVE"
+
+
+@pytest.mark.parametrize("then", ["resume", "update"])
+def test_a_guest_that_was_not_waited_for_has_not_failed(site: StackSite, then: str) -> None:
+    template = test_deployments.template(actions=["CREATE", "SUSPEND"])
+    test_deployments.begun(site, template).answer(result="a")
+    site.finish()
+    ask(site, "suspend")
+    stop(site, "suspend")
+    status = site.change(template)["stack_status"] if then == "update" else act(site, then)
+    assert status == f"{then.upper()}_COMPLETE"
+
+
+@pytest.mark.parametrize("then", ["update", "delete"])
+def test_a_removal_leaves_what_it_has_not_come_to(site: StackSite, then: str) -> None:
+    waits = for_test("disk", action_wait_secs={"delete": 5})
+    template = template_of(it=around(disk=DISK, waits=waits), other=resource("OS::Neutron::Net"))
+    site.make(template)
+    held = _write(site, "used")
+    ask(site, "delete")
+    stop(site, "delete")
+    site.pass_time(10)
+    site.finish()
+    if then == "update":
+        assert "Error" in site.aws("UpdateStack", StackName="one", TemplateBody=json.dumps(OTHER))
+        assert (site.change(template)["stack_status"], _words(site)) == ("UPDATE_COMPLETE", held)
+    assert (site.delete(), volumes_of(site)) == ("DELETE_COMPLETE", set())
+
+
+@everywhere
+def test_a_rollback_is_finished_by_an_update(site: StackSite, is_within: bool) -> None:
+    template = version(0, is_within, waits=slow(5, action="update", value="a"))
+    site.make(template)
+    held, disks = _write(site, "used"), _disks(site)
+    begin(site, version(1, is_within, waits=slow(5, action="update", value="b")))
+    assert "Error" not in site.aws("CancelUpdateStack", StackName="one")
+    assert "Error" in site.aws("CancelUpdateStack", StackName="one")  # as at Amazon
+    stop(site, "rollback")
+    assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
+    assert (_words(site), volumes_of(site)) == (held, disks)
+
+
+@everywhere
+def test_an_adoption_is_finished_by_an_update(site: StackSite, is_within: bool) -> None:
+    """What it has not found yet is in no snapshot, and stays to be found."""
+    template = version(0, is_within)
+    site.make(template)
+    held, disks = _write(site, "used"), _disks(site)
+    told = json.dumps(site.stack("DELETE", f"{site.path()}/abandon").body)
+    site.pass_time(1)
+    site.stack("POST", "/stacks", {"stack_name": "one", "adopt_stack_data": told})
+    assert cancel(site, "cancel_update") == "ADOPT_FAILED"
+    assert act(site, "check") == "CHECK_FAILED"
+    _taken(site, "first", "FAILED")
+    assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
+    assert (_words(site), volumes_of(site)) == (held, disks)
+
+
+def test_a_stack_within_that_has_just_gone_is_made_anew(site: StackSite) -> None:
+    """The one around it has not seen that yet."""
+    template = template_of(it=around(waits=slow(5, action="delete")))
+    site.make(template)
+    inner = site.stack("GET", f"/stacks?owner_id={site.row()['id']}").body["stacks"][0]
+    ask(site, "delete")
+    site.look()
+    site.pass_time(10)
+    while (row := site.row(inner["stack_name"]))["status"] == "IN_PROGRESS":
+        site.run(Change(site.stackd, row).at_all())
+    assert cancel(site, "cancel_update") == "DELETE_FAILED"
+    assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
