@@ -45,6 +45,7 @@ from stackd.stacks import (
     ROLLBACK,
     ROUNDS,
     SNAPSHOT,
+    UNTOUCHED,
     UPDATE,
 )
 from stackd.template import RESOURCES_MAX, Definition
@@ -460,7 +461,8 @@ class Change(Look):
             log.info("%s of %s stays for now: %s", row["name"], self._stack["name"], why)
         except Refused as error:
             if not isinstance(error, NeedsAdmin):  # else it is as well as it was
-                await self._settle(row, action=DELETE, status=FAILED, reason=error.message)
+                failed = {"action": DELETE, "status": FAILED, "reason": error.message}
+                await self._settle(row, **failed, more={UNTOUCHED: not is_broken(row)})
             why = await self.offload(stacks.without_hidden, self._stack, error.message)
             await self._conclude(FAILED, failure(DELETE, row, why))
             return False
@@ -476,6 +478,7 @@ class Change(Look):
         async with self.writing() as db:
             task = self._task(await self.current(db, row))
             await kind.remove(task)
+            task.data.pop(UNTOUCHED, None)
             columns = {"action": DELETE, "status": IN_PROGRESS, "data": task.data}
             columns["reason"] = "state changed"
             await rows.update(db, RESOURCES, row["id"], columns)

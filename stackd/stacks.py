@@ -30,6 +30,7 @@ BROKEN_OFF = "it was broken off"  # a reason that says nothing of how well a res
 ADOPT = "ADOPT"  # it takes up what there is
 INIT = "INIT"  # a stack that has a change set and nothing else; a resource that was not found yet
 PAST = "past"  # in a resource's data: it had been replaced before the last change began
+UNTOUCHED = "untouched"  # there, too: it was well when its removal was refused
 FOR_EVER_S = 10 * 365 * 86_400
 DEPTH_MAX = 5
 STACKS_MAX = 512  # of a project, nested ones left out

@@ -35,7 +35,7 @@ from stackd.kinds import (
 from stackd.kinds.api import ApiKind
 from stackd.kinds.kind import IN_PLACE, REPLACE, Kind, Property, Task
 from stackd.restoration import HELD, is_owed
-from stackd.stacks import BROKEN_OFF, CHECK
+from stackd.stacks import BROKEN_OFF, CHECK, UNTOUCHED
 from stackd.template import nearest, section
 from stackd.wanted import CONSOLES, Design
 
@@ -248,10 +248,12 @@ def fate(
 def is_broken(row: Row) -> bool:
     """Whether another resource is to take a resource's place whatever its properties are: it was never made, or somebody said that it is not well.
 
-    One that a change has failed of is there, with all that it holds; so is one that cannot be suspended, or whose check was broken off.
+    One that a change has failed of is there, with all that it holds; so is one that cannot be suspended or removed, or whose check was broken off.
     In a stack within, each resource is judged by itself. Pure.
     """
     if row["status"] != "FAILED" or row["action"] in {"UPDATE", "SUSPEND", "RESUME", "SNAPSHOT"}:
+        return False
+    if row["action"] == "DELETE" and row["data"].get(UNTOUCHED):
         return False
     is_stack = row["physical_id"] and isinstance(kind_of(row["kind"], row["name"]), nested.Nested)
     is_unjudged = row["action"] == CHECK and row["reason"] == BROKEN_OFF

@@ -155,3 +155,16 @@ def test_a_stack_within_that_has_just_gone_is_made_anew(site: StackSite) -> None
         site.run(Change(site.stackd, row).at_all())
     assert cancel(site, "cancel_update") == "DELETE_FAILED"
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
+
+
+@everywhere
+def test_a_volume_whose_removal_was_refused_is_kept(site: StackSite, is_within: bool) -> None:
+    site.make(version(0, is_within))
+    held, (disk,) = _write(site, "used"), _disks(site)
+    made = site.call("POST", "/snapshots", {"snapshot": {"volume_id": disk}}, prefix="/volume/v3")
+    site.settle()
+    assert site.delete() == "DELETE_FAILED"
+    site.call("DELETE", f"/snapshots/{made.body['snapshot']['id']}", prefix="/volume/v3")
+    site.settle()
+    status = site.change(version(0, is_within))["stack_status"]
+    assert (status, _words(site)) == ("UPDATE_COMPLETE", held)
