@@ -206,6 +206,8 @@ class Change(Look):
             is_new = row is None or row["physical_id"] is None
             if is_new and await self._is_held("pre-create", fresh, row):
                 return
+            if row is not None and _is_half_changed(row) and await self._has_gone(row):
+                return
             is_same, changes, said = False, dict[str, str](), design.restored(name)
             if row is not None:
                 live = await drift(design, self._task(row), target)
@@ -257,7 +259,7 @@ class Change(Look):
 
     async def _has_gone(self, row: Row) -> bool:
         """Whether somebody has removed a resource by hand: then another takes its place."""
-        if not is_there(row):
+        if not is_there(row) and not _is_half_changed(row):
             return False
         try:
             await kind_of(row["kind"], row["name"]).live(self._task(row))
@@ -620,6 +622,10 @@ def _waits(row: Row | None, revision: int) -> bool:
 def _is_settled(row: Row, revision: int) -> bool:
     """Whether a resource is what it is to be, so that those who need it may begin."""
     return row["status"] == COMPLETE and row["revision"] == revision and not _waits(row, revision)
+
+
+def _is_half_changed(row: Row) -> bool:
+    return (row["action"], row["status"]) == (UPDATE, FAILED) and row["physical_id"] is not None
 
 
 def _is_going(row: Row) -> bool:

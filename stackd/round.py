@@ -61,9 +61,10 @@ class Round(Look):
                 break
         if waiting and not self._is_late():
             return
-        failed = [row for row in there if row["status"] != COMPLETE]
-        if action in {CHECK, SNAPSHOT}:  # who was not asked is not well, and in no snapshot
-            failed = [row for row in held if row["status"] != COMPLETE or row["action"] == INIT]
+        # who was not asked is not well, in no snapshot, and may still run or sleep
+        failed = [row for row in held if row["status"] != COMPLETE or row["action"] == INIT]
+        if action not in {CHECK, SNAPSHOT}:
+            failed = [row for row in failed if row["physical_id"] is not None]
         status, reason = COMPLETE, f"Stack {action} completed successfully"
         if failed:
             status, reason = (

@@ -168,3 +168,21 @@ def test_a_volume_whose_removal_was_refused_is_kept(site: StackSite, is_within: 
     site.settle()
     status = site.change(version(0, is_within))["stack_status"]
     assert (status, _words(site)) == ("UPDATE_COMPLETE", held)
+
+
+@pytest.mark.parametrize("action", ["suspend", "resume"])
+def test_no_round_succeeds_beside_what_it_has_passed_over(site: StackSite, action: str) -> None:
+    site.make(template_of(it=around(server=SERVER)))
+    site.change(template_of(it=around(server=SERVER, bad=for_test(fail=True))))
+    assert act(site, action) == f"{action.upper()}_FAILED"
+
+
+def test_what_has_gone_after_a_failed_update_is_made_again(site: StackSite) -> None:
+    site.make(template_of(disk=DISK))
+    (disk,) = _disks(site)
+    too_large = template_of(disk=resource(DISK["type"], size=100_000))
+    assert site.change(too_large)["stack_status"] == "UPDATE_FAILED"
+    assert site.call("DELETE", f"/volumes/{disk}", prefix="/volume/v3").status == 202
+    site.settle()
+    assert site.change(template_of(disk=DISK))["stack_status"] == "UPDATE_COMPLETE"
+    assert _disks(site) - {disk}

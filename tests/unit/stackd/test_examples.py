@@ -195,7 +195,9 @@ def test_an_instance_without_a_subnet_says_between_which_networks_it_cannot_choo
     net = resource("OS::Neutron::Net", name="other")
     subnet = resource("OS::Neutron::Subnet", network={"get_resource": "net"}, cidr="10.9.0.0/24")
     site.make(template_of(net=net, subnet=subnet))
+    other = site.resources()["net"]["physical_resource_id"]
     assert site.stack("DELETE", f"{site.path()}/abandon").status == 200
     server = resource("AWS::EC2::Instance", ImageId=IMAGE, InstanceType="f1")
     reason = site.make(template_of(server=server))["stack_status_reason"]
+    assert site.call("DELETE", f"/networks/{other}", prefix="/network/v2.0").status == 204
     assert reason.endswith("several networks could stand for the default VPC: other, private")
