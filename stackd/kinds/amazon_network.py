@@ -25,7 +25,7 @@ from stackd.kinds.network import BASE
 
 VPC, TABLE, GATEWAY = "AWS::EC2::VPC", "AWS::EC2::RouteTable", "AWS::EC2::InternetGateway"
 SUBNET = "AWS::EC2::Subnet"
-NETWORKS = (VPC, "OS::Neutron::Net", "OS::Neutron::ProviderNet")
+NETWORK_TYPES = (VPC, "OS::Neutron::Net", "OS::Neutron::ProviderNet")
 
 
 class Vpc(Kind):
@@ -190,7 +190,9 @@ async def default_network(task: Task) -> str | None:
         found |= {one["id"]: one for one in (await task.ask("GET", asked))["networks"]}
     held, home = stacks.RESOURCES.c, stacks.TABLE.c
     mine = sa.select(home.id).where(home.project_id == task.stack["project_id"])
-    statement = sa.select(held.physical_id).where(held.stack_id.in_(mine), held.kind.in_(NETWORKS))
+    statement = sa.select(held.physical_id).where(
+        held.stack_id.in_(mine), held.kind.in_(NETWORK_TYPES)
+    )
     async with task.service.database.read() as db:
         of_stacks = {row["physical_id"] for row in await rows.rows(db, statement)}
     others = [name for name, one in found.items() if one["subnets"] and name not in of_stacks]

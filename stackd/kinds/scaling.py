@@ -169,9 +169,8 @@ def _check_rest(owner: Row) -> None:
     """Raise Refused for a stack that is being changed, is on its way out, suspended or half restored: an alarm brings nothing back."""
     if owner["status"] == stacks.IN_PROGRESS:
         raise Refused("ActionInProgress", f"{owner['name']} is just being changed")
-    if owner["action"] in {stacks.DELETE, stacks.SUSPEND} or restoration.of(owner["wanted"]).get(
-        "mark"
-    ):
+    is_half_restored = restoration.of(owner["wanted"]).get("mark")
+    if owner["action"] in {stacks.DELETE, stacks.SUSPEND} or is_half_restored:
         raise Refused("NoAction", f"{owner['name']} is in {owner['action']}_{owner['status']}")
 
 

@@ -162,7 +162,7 @@ class VolumeAttachment(ApiKind):
         body = {"volumeId": task.properties["volume_id"]}
         if task.properties["mountpoint"]:
             body["device"] = task.properties["mountpoint"]
-        await is_shared(task, body["volumeId"])
+        await is_shared(task, body["volumeId"])  # raises while it is another server's turn
         made = await task.ask("POST", self._path(task), {"volumeAttachment": body}, version=SHARES)
         return str(made["volumeAttachment"]["id"])
 
