@@ -8,6 +8,12 @@ VENV := .venv
 BIN := $(VENV)/bin
 RUN_STAMP := $(VENV)/.ready
 DEV_STAMP := $(VENV)/.ready-dev
+# Settings for `make up` and `make install`. Only the command line sets them, not the environment.
+DATA :=
+OBJECT_PORT :=
+API_PORT :=
+DATA_OPTION = $(if $(DATA),--data "$(DATA)")
+PORT_OPTIONS = $(if $(OBJECT_PORT),--object-port "$(OBJECT_PORT)") $(if $(API_PORT),--api-port "$(API_PORT)")
 # Daemons and commands start hundreds of times: without kept bytecode each start compiles all of the source again.
 unexport PYTHONDONTWRITEBYTECODE
 # After `sudo make`, whoever owns the clone can go on installing without.
@@ -37,10 +43,10 @@ guests: $(RUN_STAMP)
 	@$(BIN)/python -m cli.guests
 
 install: setup ## As root: the command for all users, and a service that starts the cloud with the machine
-	@$(BIN)/python -m cli.autostart
+	@$(BIN)/python -m cli.autostart $(DATA_OPTION)
 
-up: setup ## Start a whole cloud on this machine and watch it do its job
-	@$(BIN)/ringstack demo --stay
+up: setup ## Start a cloud and run the demo; accepts DATA=DIR OBJECT_PORT=N API_PORT=N
+	@$(BIN)/ringstack demo --stay $(DATA_OPTION) $(PORT_OPTIONS)
 
 test: dev ## The test suite: format, lint, types, imports, tests
 	@$(MAKE) --no-print-directory lint types imports

@@ -128,7 +128,7 @@ class LazyGroup(click.Group):
 @click.group(cls=LazyGroup)
 @click.version_option(package_name="ringstack")
 def main() -> None:
-    """Ringstack: a whole small cloud in which storage is the keel."""
+    """Ringstack: a small private cloud with S3, Swift and OpenStack-compatible APIs."""
     # numpy would begin with a thread for each processor that turns for a tenth of a second, here and in every daemon
     os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")
     find_system_tools()
