@@ -422,8 +422,9 @@ class LogDisk:
         if self._closed:
             return
         try:
-            await self.flush()
+            await self._settle()
             await self.upkeep.stop()
+            await self.upkeep.release_dead_data()
         finally:
             self.abandon()
 

@@ -46,6 +46,7 @@ from volume.state import (
 from volume.states import Known
 from volume.takeover import Closed, close_branch, new_branch
 from volume.tuning import STANDARD, Tuning
+from volume.unpin import unpin
 
 TRIES = 40
 KEY_ID_BYTES = 16
@@ -308,7 +309,7 @@ class StoreVolumes:
         """See the port."""
         check_id(snapshot_id)
         await self._load(volume_id)
-        await self._unpin(volume_id, SNAPSHOT, snapshot_id)
+        await unpin(self._site, volume_id, SNAPSHOT, snapshot_id)
         await removal.release_parent(self._site, volume_id)
 
     async def _unpin(self, volume_id: str, kind: str, pin_id: str) -> None:

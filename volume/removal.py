@@ -17,6 +17,7 @@ from volume.site import Site
 from volume.state import CLONE, SNAPSHOT, Pin, State, changed, needs_parent, without_pin
 from volume.states import STATE
 from volume.takeover import close_branch
+from volume.unpin import unpin
 
 PAGE = 1000
 TRIES = 40
@@ -146,7 +147,7 @@ async def _drop(site: Site, volume_id: str) -> None:
 async def _let_go(site: Site, parent: str, clone: str) -> None:
     """A clone needs its parent no more."""
     try:
-        await site.states.change(parent, lambda state: without_pin(state, CLONE, clone))
+        await unpin(site, parent, CLONE, clone)
     except NotFound:
         return
     await purge(site, parent)

@@ -21,6 +21,7 @@ from volume.entry import MOVE, Entry
 from volume.log import Log
 from volume.mover import Mover
 from volume.objects import DISCARDED_MAX
+from volume.place import HOLE
 from volume.port import BLOCK_BYTES, Fenced
 from volume.reader import Reader
 from volume.recovery import Recovered
@@ -44,6 +45,11 @@ REST_S_MAX = 0.5
 OVERDUE = 2  # times the garbage from which on the collector works: then it does not rest
 
 
+def _changed_blocks(entry: Entry) -> int:
+    """Return the blocks that an entry writes or trims. Both leave dead objects behind."""
+    return entry.blocks + sum(run.length for run in entry.runs if run.offset == HOLE)
+
+
 class Upkeep:
     """Of one attachment."""
 
@@ -65,7 +71,7 @@ class Upkeep:
         self._mover = Mover(site, recovered.table, recovered.progress, reader)
         self._checkpointer = Checkpointer(site, row.volume, recovered, state.newest)
         self._fresh = list(recovered.fresh)
-        self._fresh_blocks = sum(entry.blocks for entry in recovered.fresh)
+        self._fresh_blocks = sum(map(_changed_blocks, recovered.fresh))
         self._highest_pin = max((pin.position for pin in state.pins), default=0)
         self._clock = PatientClock(state.newest.time_us, asyncio.get_running_loop().time())
         self._task: asyncio.Task[None] | None = None
@@ -83,10 +89,9 @@ class Upkeep:
         """An entry was committed."""
         if entry.kind != MOVE:
             self._written_s = asyncio.get_running_loop().time()
-            if entry.blocks <= self._site.tuning.small_blocks:
-                self._wait_for_quiet()
+            self._wait_for_quiet()
         self._fresh.append(entry)
-        self._fresh_blocks += entry.blocks
+        self._fresh_blocks += _changed_blocks(entry)
         look = self._looks(entry) and self._collection_due()
         if self._task is None and (look or self._checkpoint_due()):
             self._task = asyncio.get_running_loop().create_task(self._work())
@@ -110,6 +115,26 @@ class Upkeep:
             len(self._fresh) >= tuning.checkpoint_entries
             or self._fresh_blocks >= tuning.checkpoint_blocks
         )
+
+    def _checkpoint_frees_space(self) -> bool:
+        """Return True if enough data has died since the last checkpoint to justify another."""
+        if not self._fresh:
+            return False
+        ledger, first_position = self._progress.ledger, self._fresh[0].sequence
+        dead = [number for number, death in ledger.deaths.items() if death >= first_position]
+        return int(ledger.sizes_of(dead).sum()) >= self._site.tuning.batch_blocks
+
+    async def release_dead_data(self) -> None:
+        """Write a checkpoint before a detach, if that frees space.
+
+        A detached volume has no background task, so trimmed data would otherwise stay until the
+        next attachment. The data is already durable, so a failure is only logged.
+        """
+        try:
+            if self._checkpoint_frees_space():
+                await self.checkpoint()
+        except RingstackError as error:
+            log.warning("could not free the dead data of volume %s: %s", self._row.volume, error)
 
     def _small(self, least: int) -> list[int]:
         """Objects to be merged: the oldest small ones, when there are at least so many."""
@@ -316,15 +341,21 @@ class Upkeep:
         return idle_s >= self._site.tuning.idle_s
 
     async def _tidy(self) -> None:
-        """Until somebody writes: merge small entries and checkpoint them, which else is done beside him, and remove dead ones.
+        """Compact the log, write a checkpoint and delete dead entries while the volume is idle.
 
-        Trouble is left to the next time.
+        After an error, the next idle period repeats the work.
         """
         least = self._site.tuning.small_quiet
         try:
-            while self._is_quiet() and self._small(least) and await self._collect(least):
-                pass
-            if self._is_quiet() and len(self._fresh) >= least:
+            # Fully dead objects go first: on full disks, compaction needs the space that they free.
+            if self._checkpoint_frees_space():
+                await self.checkpoint()
+            while self._is_quiet() and (self._small(least) or self._garbage_due()):
+                if not await self._collect(least):
+                    break
+                if self._checkpoint_due():
+                    await self.checkpoint()
+            if self._is_quiet() and (len(self._fresh) >= least or self._checkpoint_frees_space()):
                 await self.checkpoint()
             while self._small_dead and self._is_quiet():
                 await self._tidy_some()

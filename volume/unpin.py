@@ -1,0 +1,76 @@
+"""Removal of a pin (a snapshot or a clone), and of the log objects that only this pin kept.
+
+An attachment deletes dead objects at its checkpoints, but an idle or detached volume writes none.
+This module deletes them without attaching, so it does not fence a running writer. It follows the
+same rules as a checkpoint (docs/volumes-engine.md, "Giving back space").
+"""
+
+from __future__ import annotations
+
+import logging
+
+from core.errors import NotFound, PreconditionFailed, RingstackError, UnknownOutcome
+from proxy.store.concurrent import each
+from volume.branch import entry_name
+from volume.ledger import Held
+from volume.port import BLOCK_BYTES
+from volume.site import Site
+from volume.state import Pin, changed, held, without_pin
+
+log = logging.getLogger("ringstack.volume")
+
+ATTEMPTS = 3
+
+
+async def unpin(site: Site, volume_id: str, kind: str, pin_id: str) -> None:
+    """Remove a pin, if it exists, and free the space that it held.
+
+    If the space cannot be freed now, the volume's next checkpoint frees it.
+
+    Raises:
+        NotFound: The volume does not exist.
+        UnknownOutcome: The volume's state kept changing.
+    """
+    pin = (await site.states.load(volume_id)).state.pin(kind, pin_id)
+    await site.states.change(volume_id, lambda state: without_pin(state, kind, pin_id))
+    if pin is None:
+        return
+    for _ in range(ATTEMPTS):
+        try:
+            await _delete_released_objects(site, volume_id, pin)
+        except (NotFound, PreconditionFailed, UnknownOutcome):
+            continue  # Another process changed the state or replaced the checkpoint.
+        except RingstackError as error:
+            log.warning("could not free the space of %s %s: %s", kind, pin_id, error)
+        return
+
+
+async def _delete_released_objects(site: Site, volume_id: str, pin: Pin) -> None:
+    loaded = await site.states.load(volume_id)
+    state = loaded.state
+    limit = state.checkpoints[0].position
+    if state.deleted or pin.position >= limit:
+        return
+    recovered = await site.recovery.at(state, state.newest, state.newest.position)
+    ledger, other_pins = recovered.progress.ledger, held(state)
+    # The ledger also lists objects that earlier checkpoints have deleted; skip those.
+    skipped = ledger.removable([*other_pins, Held(pin.position, pin.checkpoint.position)], limit)
+    numbers = sorted(set(ledger.removable(other_pins, limit)) - set(skipped))
+    if not numbers:
+        return
+    freed_bytes = int(ledger.sizes_of(numbers).sum()) * BLOCK_BYTES
+    # The swap fails if a pin was added or the volume was reverted since the state was loaded.
+    await site.states.swap(
+        loaded,
+        changed(
+            state,
+            horizon=max(state.horizon, *(ledger.deaths[number] for number in numbers)),
+            stored_bytes=max(0, state.stored_bytes - freed_bytes),
+        ),
+    )
+
+    async def delete(number: int) -> None:
+        row = recovered.table.row(number)
+        await site.objects.remove(row.volume, entry_name(row, number))
+
+    await each(numbers, delete, at_once=site.tuning.remove_at_once)
