@@ -9,16 +9,21 @@ from __future__ import annotations
 import asyncio
 import hashlib
 import itertools
+import logging
 from collections import deque
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
 from typing import NamedTuple
 
 from core.env import Env
+from core.errors import RingstackError
 from core.limits import INLINE_BYTES_MAX, STRIPE_BYTES
 from objectd.wire import BLOB_ID_BYTES, NOTHING_NEW
 from proxy.store.blobs import Blobs, Written
 from proxy.store.record import Extent, stripe_id
+from proxy.store.room import LOOK_S, Room
 from ring.policy import Policy
+
+log = logging.getLogger("ringstack.store")
 
 STRIPES_IN_FLIGHT = 3
 MD5_OFFLOAD_BYTES = 64 * 1024
@@ -38,9 +43,18 @@ class StoredBody(NamedTuple):
 
 
 class BodyWriter:
-    """Writes one body. After `abandon`, the blobs written so far are given back."""
+    """Writes one body. After `abandon`, the blobs written so far are given back.
 
-    def __init__(self, env: Env, blobs: Blobs, policy: Policy, owner: bytes) -> None:
+    With `room`, a slow upload protects its stripes from the frequent garbage collection passes
+    that run while a device is nearly full.
+    """
+
+    def __init__(
+        self, env: Env, blobs: Blobs, policy: Policy, owner: bytes, room: Room | None = None
+    ) -> None:
+        self._room = room
+        self._refresher: asyncio.Task[None] | None = None
+        self._refreshed_stamps: dict[bytes, int] = {}  # By blob ID.
         self._env = env
         self._blobs = blobs
         self._policy = policy
@@ -73,12 +87,35 @@ class BodyWriter:
         except BaseException:
             await self.abandon()
             raise
+        finally:
+            if self._refresher is not None:
+                self._refresher.cancel()
+
+    async def _refresh_stamps(self, room: Room) -> None:
+        """Touch the stored stripes regularly while space is low. No record references them yet."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            if await room.low_s() is None:
+                continue
+            extents = [stripe.extent for stripe in self._stored_stripes()]
+            try:
+                stamp = await self._blobs.touch(extents)
+            except RingstackError as error:
+                log.info("could not refresh the stripes of an upload: %s", error.message)
+                continue
+            self._refreshed_stamps |= {extent.blob: stamp for extent in extents}
+
+    def _stored_stripes(self) -> list[Written]:
+        finished = (write for write in self._writes if write.done() and not write.cancelled())
+        return self._written + [write.result() for write in finished if not write.exception()]
 
     async def _finish(self) -> StoredBody:
         while self._writes:
             self._written.append(await self._writes.popleft())
         extents = (Extent(self._first, self._policy.id, self._size, 0, self._size),)
-        stamp = min(one.stamp for one in self._written)
+        stamp = min(
+            self._refreshed_stamps.get(stripe.extent.blob, stripe.stamp) for stripe in self._written
+        )
         return StoredBody(extents, b"", self._size, self._digest, stamp)
 
     @property
@@ -106,6 +143,8 @@ class BodyWriter:
                 cut = STRIPE_BYTES - have
                 parts.append(rest[:cut])
                 await self._put(b"".join(parts))
+                if self._refresher is None and self._room is not None:
+                    self._refresher = asyncio.create_task(self._refresh_stamps(self._room))
                 parts, have, rest = [], 0, rest[cut:]
             if rest:
                 parts.append(rest if len(rest) < len(chunk) else chunk)

@@ -41,7 +41,7 @@ T = TypeVar("T")
 class Reading:
     """One body that is being read, from before its first byte is asked for.
 
-    `register`: of its note, if there may be one; `noted`: there is.
+    `register`: of its note, if there may be one; `noted`: there is one, and it lists all blobs.
     """
 
     __slots__ = ("began_s", "ended", "manifest", "noted", "register")
@@ -168,10 +168,12 @@ class Readers:
             entry = names.object_entry(record, b"", stamp=stamp)
             try:
                 await self._registers.mutate(reading.register, lambda _: entry)
-            except Full:  # its name says enough to whoever removes blobs early
+                reading.noted = True
+            except Full:
+                # The name alone stops the reaper. The garbage collector needs the manifest or a
+                # recent touch, so the reading stays unnoted and `_watch` repeats this method.
                 short = names.object_entry(msgspec.structs.replace(record, manifest=()), b"")
                 await self._registers.mutate(reading.register, lambda _: short)
-            reading.noted = True
         except RingstackError as error:
             log.info("a long read is not noted yet: %s", error.message)
         if reading.ended:

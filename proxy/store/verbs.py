@@ -100,7 +100,7 @@ class ClusterStore:
         self._ranges = Ranges(cluster, self.registers)
         self._containers = Containers(cluster, self.registers, self._ranges, broken=broken)
         self.blobs = Blobs(cluster)
-        room = Room(cluster) if reap_delay_s > HURRIED_S else None
+        self._room = room = Room(cluster) if reap_delay_s > HURRIED_S else None
         self.readers = Readers(
             cluster.env, self.blobs, self.registers, self._ranges, reap_delay_s, room
         )
@@ -331,7 +331,9 @@ class ClusterStore:
             await self._check_early(where, check)
         handle = await self._containers.cached(where.account, where.container)
         lies_in = self._policy(handle, policy)
-        writer = BodyWriter(self._env, self.blobs, lies_in, handle.range_id(where.space))
+        writer = BodyWriter(
+            self._env, self.blobs, lies_in, handle.range_id(where.space), self._room
+        )
         stored = await writer.write(body, hashed=hashed)
         try:
             draft = finish(BodyDigest(stored.size, stored.md5))
@@ -675,7 +677,7 @@ class ClusterStore:
         """A stored body, written anew for `where`; None when it is in its record, or in that policy already."""
         handle = await self._containers.cached(where.account, where.container)
         wanted = self._policy(handle, policy)
-        writer = BodyWriter(self._env, self.blobs, wanted, handle.range_id(where.space))
+        writer = BodyWriter(self._env, self.blobs, wanted, handle.range_id(where.space), self._room)
         if all(extent.policy == wanted.id for extent in found.record.manifest):
             return writer, None
         return writer, await writer.write(self.read(found), hashed=False, inline_bytes_max=0)

@@ -1,4 +1,8 @@
-"""The sweeping loop: tombstones often, orphans once a day, both at a bounded rate."""
+"""The garbage collection loops, which run at a bounded rate.
+
+Tombstones are reclaimed every ten minutes. Unreferenced blobs are collected once a day, and
+continuously while a device is nearly full.
+"""
 
 from __future__ import annotations
 
@@ -8,8 +12,8 @@ import logging
 from core.errors import RingstackError
 from proxy.repair.pace import Pace
 from proxy.store.cluster import Cluster
-from proxy.store.room import Room
-from proxy.sweep.orphans import Orphans
+from proxy.store.room import HURRIED_S, LOOK_S, Room
+from proxy.sweep.orphans import Orphans, Swept
 from proxy.sweep.tombstones import Tombstones
 
 log = logging.getLogger("ringstack.sweep")
@@ -17,7 +21,7 @@ log = logging.getLogger("ringstack.sweep")
 TOMBSTONES_EVERY_S = 600.0
 LOOK_EVERY_S = 600.0  # whether a sweep is due, or one that was put off can go on
 SWEEP_EVERY_US = 24 * 3600 * 1_000_000  # an upload that takes longer may be refused at its end
-LOW_EVERY_US = 3600 * 1_000_000  # when there is hardly any room
+URGENT_REST_FACTOR = 3  # Urgent passes spend at most a quarter of the time scanning records.
 RATE_BYTES_S = 8 * 1024 * 1024
 
 
@@ -46,20 +50,56 @@ async def _tombstones(cluster: Cluster, node: str) -> None:
 
 async def _orphans(cluster: Cluster, node: str) -> None:
     sweep, room = Orphans(cluster, Pace(RATE_BYTES_S)), Room(cluster)
+    loop = asyncio.get_running_loop()
+    next_check_s = loop.time() + LOOK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
     while True:
-        await asyncio.sleep(LOOK_EVERY_S * (0.75 + 0.5 * cluster.env.random()))
+        await asyncio.sleep(LOOK_S)
         if not _ours(cluster, node):
             continue
+        if await room.low_s() is not None:
+            await _collect_urgently(sweep, room)
+        if loop.time() < next_check_s:
+            continue
+        next_check_s = loop.time() + LOOK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
         try:
-            is_low = await room.low_s() is not None
-            due = await sweep.due(LOW_EVERY_US if is_low else SWEEP_EVERY_US)
+            if await sweep.due(SWEEP_EVERY_US):
+                _log_pass(await sweep.one_pass())
         except RingstackError as error:
             log.debug("no sweep yet: %s", error.message)
-            continue
-        if due:
-            done = await sweep.one_pass()
-            log.info(
-                "sweep %d: %d old blobs looked at, %d dropped%s",
-                *(done.generation, done.looked_at, done.dropped),
-                f"; put off: {done.problem}" if done.problem else "",
-            )
+
+
+async def _collect_urgently(sweep: Orphans, room: Room) -> None:
+    """Run one pass while a device is nearly full, then rest in proportion to its work.
+
+    Only a pass can free the blobs that a copy has shared, or that a killed proxy had queued for
+    deletion. Running uploads and downloads use blobs that no record references. Proxies touch
+    those blobs while space is low, so the pass first waits for every proxy to do so.
+    """
+    loop = asyncio.get_running_loop()
+    scan_start_s: float | None = None
+
+    async def wait_for_transfers() -> bool:
+        nonlocal scan_start_s
+        deadline_s = loop.time() + HURRIED_S
+        while loop.time() < deadline_s:
+            await asyncio.sleep(LOOK_S)
+            if await room.low_s() is None:
+                return False
+        scan_start_s = loop.time()
+        return True
+
+    result = await sweep.one_pass(wait_for_transfers)
+    if result.dropped:
+        _log_pass(result)
+    if scan_start_s is None:
+        await asyncio.sleep(HURRIED_S)
+    else:
+        await asyncio.sleep(URGENT_REST_FACTOR * (loop.time() - scan_start_s))
+
+
+def _log_pass(result: Swept) -> None:
+    log.info(
+        "sweep %d: %d old blobs looked at, %d dropped%s",
+        *(result.generation, result.looked_at, result.dropped),
+        f"; put off: {result.problem}" if result.problem else "",
+    )

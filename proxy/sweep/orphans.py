@@ -17,7 +17,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import math
-from collections.abc import AsyncIterator, Collection
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection
 from typing import NamedTuple
 
 import msgspec
@@ -91,15 +91,21 @@ class Orphans:
         is_time = passed_us >= every_us and not 0 <= since_us < every_us
         return _unfinished(states) is not None or is_time
 
-    async def one_pass(self) -> Swept:
-        """Begin a pass or go on with one that was put off; walk, drop, end."""
+    async def one_pass(self, may_sweep: Callable[[], Awaitable[bool]] | None = None) -> Swept:
+        """Start a pass or resume a postponed one, and delete the unreferenced blobs.
+
+        Args:
+            may_sweep: Awaited after the generation has been raised. If it returns False, the pass
+                ends without deleting anything.
+        """
         self.looked_at = self.dropped = self._generation = 0
         problem = ""
         try:
             await self._begin()
             self._begun_s = asyncio.get_running_loop().time()
             try:
-                await self._sweep()
+                if may_sweep is None or await may_sweep():
+                    await self._sweep()
             except Corrupt:  # nothing will bring it back: the next pass is another one
                 await self._end()
                 raise
