@@ -46,7 +46,10 @@ async def bucket_access(visit: Visit, text: str | None = None, message: str = ""
     rules = Rules(policy, _grants(parse(acl.body)), *lists, switches)
     names = {one["id"]: one["name"] for one in projects}
     lines = permissions.lines_of(rules, bucket.name, names)
-    drafted = "" if text is not None else _drafted(visit, bucket.name, policy, names)
+    try:
+        drafted = "" if text is not None else _drafted(visit, bucket.name, policy, names)
+    except Refused as error:
+        drafted, message = "", error.message
     return await show(
         visit,
         "bucket-access.html",
@@ -100,6 +103,12 @@ def _drafted(visit: Visit, bucket: str, policy: str, names: dict[str, str]) -> s
     if template not in TEMPLATES:
         return ""
     if template == "public":
+        if visit.query.get("project", "").strip():
+            text = (
+                "This template makes the bucket public. To give access to one project only, "
+                "choose another template. Otherwise, clear the project."
+            )
+            raise Refused("UnusedProject", text)
         return permissions.with_statement(policy, permissions.public_read(bucket, below))
     given = visit.query.get("project", "").strip()
     project = next((found for found, name in names.items() if name == given), given)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
 from typing import Any, NamedTuple
 
 from core.errors import RingstackError
 from core.http_message import Response
-from dashboard import drawing
+from dashboard import drawing, failures
 from dashboard.operators import AWAY, STATES, absent, ask, headline
 from dashboard.page import show, size
 from dashboard.visit import PREFIX, Reply, Visit, checked
@@ -16,6 +17,7 @@ from dashboard.visit import PREFIX, Reply, Visit, checked
 SLICES = 128
 SHOWN_MAX = 8
 NEAR_PERCENT = 80
+REDUNDANCY = "redundancy"  # This finding is shown beside the capacity, where copies are counted.
 QUOTA = "x-account-meta-quota-bytes"
 
 
@@ -78,22 +80,38 @@ async def overview(visit: Visit) -> Response:
         return None
 
     is_admin = visit.session.is_admin
-    account, compute, volumes, cloud = await asyncio.gather(
+    failure_lists = asyncio.gather(
+        *(tried(page, partial(query, visit)) for page, query in failures.QUERIES.items())
+    )
+    account, compute, volumes, cloud, failed = await asyncio.gather(
         tried("buckets", lambda: visit.objects("HEAD")),
         tried("servers", lambda: _limits(visit, "The compute service", "/compute/v2.1/limits")),
         tried("volumes", lambda: _limits(visit, "The volume service", "/volume/v3/limits")),
         tried("ring", lambda: ask(visit, "GET", f"/health?slices={SLICES}"))
         if is_admin
         else nothing(),
+        failure_lists,
     )
     limits = limits_of(account, compute or {}, volumes or {})
     disks = disks_of(cloud["ring"]["devices"]) if cloud else []
-    todos = [*(todos_of(cloud) if cloud else ()), *full(limits)]
+    todos = [
+        *(todos_of(cloud) if cloud else ()),
+        *(
+            Todo("bad", failure.title, failure.reason, failure.link, "View")
+            for group in failed
+            for failure in group or ()
+        ),
+        *full(limits),
+    ]
+    todos.sort(key=lambda todo: todo.sign != "bad")
+    silent = list(dict.fromkeys(silent))
+    findings = cloud["health"]["findings"] if cloud else ()
     ring = cloud["ring"] if cloud else None
     return await show(
         visit,
         "overview.html",
-        headline=sentence(cloud, todos, visit.session.project_name),
+        headline=summary(cloud, len(todos) + len(silent), visit.session.project_name),
+        redundancy=[finding["text"] for finding in findings if finding["name"] == REDUNDANCY],
         silent=silent,
         todos=todos[:SHOWN_MAX],
         more=max(0, len(todos) - SHOWN_MAX),
@@ -165,7 +183,10 @@ def todos_of(cloud: dict[str, Any]) -> list[Todo]:
         text = "Too few of their disks answer. Bring back those that are away before anything else."
         found.append(Todo("bad", headline(ring), text, place, "Look"))
     gone = absent(ring["devices"])
-    known = {f"node {one.name}" for one in gone if one.is_node}
+    if ring["missing"] and not gone and not ring["out_of_reach"]:
+        text = "Repair restores missing replicas automatically. If the number does not fall, run `ringstack doctor`."
+        found.append(Todo("warn", headline(ring), text, place, "View"))
+    known = {REDUNDANCY, *(f"node {one.name}" for one in gone if one.is_node)}
     for away in (one for one in gone if one.is_node):
         disks = f"its {away.disks} disks" if away.disks > 1 else "its disk"
         text = f"Others stand in for {disks} until it is back. {away.missing:,} copies are missing."
@@ -192,13 +213,20 @@ def todos_of(cloud: dict[str, Any]) -> list[Todo]:
     return sorted(found, key=lambda one: one.sign != "bad")
 
 
-def sentence(cloud: dict[str, Any] | None, todos: Sequence[Todo], project: str) -> str:
-    """The answer to "is everything all right?". Pure."""
-    bad = sum(one.sign == "bad" for one in todos)
-    needed = f"{bad} thing{'s need' if bad > 1 else ' needs'} you"
-    if cloud and bad:
-        return needed if cloud["ring"]["out_of_reach"] else f"All data can be read. {needed}"
-    return needed if bad else "All is well" if cloud else f"All is well in {project}"
+def summary(cloud: dict[str, Any] | None, attention_count: int, project: str) -> str:
+    """Return the page's headline. Pure.
+
+    Args:
+        cloud: The operator API's health report; None for users who may not read it.
+        attention_count: The length of the "Needs attention" list. The headline uses no other
+            source, so that it cannot contradict the list.
+        project: The name of the current project.
+    """
+    if attention_count == 1:
+        return "1 item needs attention"
+    if attention_count:
+        return f"{attention_count} items need attention"
+    return "All is well" if cloud else f"All is well in {project}"
 
 
 class Kind(NamedTuple):

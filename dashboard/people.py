@@ -107,6 +107,8 @@ async def add(visit: Visit) -> Response:
         project = (await directory.ask("GET", f"/projects/{quote(project_id, safe='')}"))["project"]
         role = await _named(directory, "role", visit.field("role"))
         if visit.field("kind") == "group":
+            if visit.field("password"):
+                raise Refused("UnusedPassword", "A group has no password. Clear that field.")
             holder = await _named(directory, "group", visit.field("name"), project["domain_id"])
             await _grant(directory, project_id, "group", holder, role)
         else:

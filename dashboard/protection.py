@@ -65,6 +65,9 @@ async def change(visit: Visit) -> Response:
 async def _lock(visit: Visit, bucket: Bucket) -> Response | None:
     """A default for new versions. Locking itself is for ever, and so is what compliance has retained."""
     mode, period, unit = (visit.field(name) for name in ("mode", "period", "unit"))
+    if bool(mode) != bool(period.strip()):
+        text = "Default retention needs both a mode and a period. To turn it off, clear both."
+        raise Refused("IncompleteRetention", text)
     if visit.field("sure") != "yes" and (mode == "COMPLIANCE" or not visit.field("locked")):
         warning = "A bucket that locks objects does so for ever, and keeps their old versions. "
         if mode == "COMPLIANCE":
@@ -92,11 +95,14 @@ def lock_of(mode: str, period: str, unit: str) -> Element:
 
 async def _encrypt(visit: Visit, bucket: Bucket) -> None:
     method, key = visit.field("method"), visit.field("key").strip()
+    if key and method != "aws:kms":
+        text = "A key applies only to SSE-KMS. Choose that method, or clear the key."
+        raise Refused("UnusedKey", text)
     if not method:
         await bucket.configure("encryption", None)
         return
     parts = [element("SSEAlgorithm", method)]
-    if key and method == "aws:kms":
+    if key:
         parts.append(element("KMSMasterKeyID", key))
     rule = element("Rule", element(APPLIED, *parts))
     await bucket.configure("encryption", element("ServerSideEncryptionConfiguration", rule))

@@ -53,30 +53,55 @@ def whence(rule: Mapping[str, Any], names: Mapping[str, str]) -> str:
     return str(rule["remote_ip_prefix"] or f"anywhere ({rule['ethertype']})")
 
 
-def wanted_rule(form: Mapping[str, str], group_id: str) -> dict[str, Any]:
-    """The rule that a form asks for: connections from outside, of a kind or to a port. Raises Refused. Pure."""
-    kind, port = KINDS.get(form["kind"]), form["port"].strip()
-    protocol: str | None = form["protocol"]
-    ports: tuple[int | None, int | None] = (None, None)
-    if kind is not None:
-        protocol, ports = kind.protocol, (kind.port, kind.port)
-    else:
-        first, _, last = port.partition("-")
-        if not (is_number(first.strip()) and is_number((last.strip() or first).strip())):
-            raise Refused("BadPort", "A port is a number, or two with a dash between them.")
-        ports = int(first), int(last or first)
+def rule_from_form(form: Mapping[str, str], group_id: str) -> dict[str, Any]:
+    """Return the Neutron ingress rule that the "Add rule" form describes. Pure.
+
+    Every filled-in field takes effect. Ignoring a port or a source would open more than the user
+    intended, so fields that contradict each other are rejected.
+
+    Args:
+        form: The values of FIELDS. `kind` is a key of KINDS, or anything else for a custom rule.
+            `source` is "group" for the group's own servers; otherwise `range` is the source CIDR,
+            and an empty `range` means any IPv4 address.
+        group_id: The security group that receives the rule.
+
+    Raises:
+        Refused: The port is malformed, or the fields contradict each other.
+    """
+    protocol, first_port, last_port = _protocol_and_ports(form)
     rule = {
         "security_group_id": group_id,
         "direction": "ingress",
         "protocol": protocol,
-        "port_range_min": ports[0],
-        "port_range_max": ports[1],
+        "port_range_min": first_port,
+        "port_range_max": last_port,
     }
+    cidr = form["range"].strip()
     if form["source"] == "group":
+        if cidr:
+            text = "A rule has one source. Clear the CIDR, or choose “IP addresses” as the source."
+            raise Refused("TwoSources", text)
         return {**rule, "remote_group_id": group_id}
-    given = form["range"].strip() if form["source"] == "range" else ""
-    version = "IPv6" if ":" in given else "IPv4"
-    return {**rule, "ethertype": version, "remote_ip_prefix": given or None}
+    if form["source"] == "range" and not cidr:
+        raise Refused("NoSource", "Enter the source CIDR, such as 192.0.2.0/24.")
+    version = "IPv6" if ":" in cidr else "IPv4"
+    return {**rule, "ethertype": version, "remote_ip_prefix": cidr or None}
+
+
+def _protocol_and_ports(form: Mapping[str, str]) -> tuple[str | None, int | None, int | None]:
+    preset, ports = KINDS.get(form["kind"]), form["port"].strip()
+    if preset is None:
+        first, _, last = (part.strip() for part in ports.partition("-"))
+        if not (is_number(first) and is_number(last or first)):
+            raise Refused("BadPort", "Enter a port number, such as 80, or a range: 8000-8080.")
+        return form["protocol"] or "tcp", int(first), int(last or first)
+    if ports not in {"", str(preset.port)} or form["protocol"] not in {"", "tcp", preset.protocol}:
+        text = (
+            f"The rule type “{form['kind']}” has its own protocol and port. "
+            "Choose the type “Custom” to use the ones that you entered."
+        )
+        raise Refused("TwoPorts", text)
+    return preset.protocol, preset.port, preset.port
 
 
 async def groups(visit: Visit, message: str = "") -> Response:
@@ -127,7 +152,7 @@ async def group(visit: Visit, message: str = "") -> Response:
         rules=sorted(rules, key=lambda one: (one[0]["direction"] == "egress", one[1:])),
         inside={one: servers[one] for one in servers if one in inside},
         others={one: servers[one] for one in servers if one not in inside},
-        kinds=list(KINDS),
+        kinds=KINDS,
         form={name: visit.field(name) for name in FIELDS},
         place=f"{PREFIX}/security-group/{name}",
         message=message,
@@ -149,7 +174,7 @@ async def act(visit: Visit) -> Response:
     try:
         if action == "allow":
             form = {one: visit.field(one) for one in FIELDS}
-            rule = wanted_rule(form, visit.place["group"])
+            rule = rule_from_form(form, visit.place["group"])
             await ask(visit, "POST", "/security-group-rules", {"security_group_rule": rule})
         elif action == "forbid":
             await end_each(visit.form.get("rule", []), end)

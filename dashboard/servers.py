@@ -237,6 +237,9 @@ async def make_server(visit: Visit) -> Response:
     public_key = visit.field("public_key").strip()
     own_pair = private_key = ""
     try:
+        if public_key and visit.field("key") not in {"", NEW_KEY}:
+            text = "A server has one key. Clear the public key, or choose “a new key pair”."
+            raise Refused("TwoKeys", text)
         if public_key or visit.field("key") == NEW_KEY:
             pair = {"name": visit.field("name"), "type": "ssh"}
             pair |= {"public_key": public_key} if public_key else {}

@@ -335,7 +335,22 @@ def test_new_objects_are_encrypted(site: ConsoleSite, admin: Person) -> None:
     assert "New objects are encrypted" in admin.post(f"{place}/encryption", method="AES256").main
     refused = admin.post(f"{place}/encryption", method="nonsense")
     assert (refused.status, len(refused.values("//p[@role='alert']"))) == (400, 1)
-    assert "not encrypted" in admin.post(f"{place}/encryption", key="ignored").main
+    for method in ("", "AES256"):
+        refused = admin.post(f"{place}/encryption", method=method, key="named-key")
+        assert (refused.status, "applies only to SSE-KMS" in refused.main) == (400, True)
+    assert "not encrypted" in admin.post(f"{place}/encryption", method="").main
+
+
+def test_bucket_forms_reject_fields_that_would_have_no_effect(
+    site: ConsoleSite, admin: Person
+) -> None:
+    place = Made(site, admin, "strict").place
+    for mode, period in (("", "30"), ("GOVERNANCE", "")):
+        refused = admin.post(f"{place}/protection/lock", mode=mode, period=period, sure="yes")
+        assert (refused.status, "both a mode and a period" in refused.main) == (400, True)
+    refused = admin.get(f"{place}/access?template=public&project=demo")
+    assert (refused.status, "makes the bucket public" in refused.main) == (400, True)
+    assert "Principal" not in "".join(refused.values("//textarea/text()"))
 
 
 def test_a_website_and_the_pages_of_others(site: ConsoleSite, admin: Person) -> None:

@@ -97,7 +97,7 @@ FLOWS = {
     "router left": Flow(ROUTER, "Let go", "let go", "port", "", "SUBNET={name}", ("Select {gateway}",)),
     "router joined": Flow(ROUTER, "Join it", "join", "port", "subnet={subnet}", "SUBNET={name}"),
     "security group": Flow("security-groups", "Make a group", "make", "guard", NAMED),
-    "rule": Flow(GUARD, "Let in", "let in", "guard", "source=range range=192.0.2.0/24", "RANGE=192.0.2.0/24"),
+    "rule": Flow(GUARD, "Add rule", "let in", "guard", "port=22 source=range range=192.0.2.0/24", "RANGE=192.0.2.0/24"),
     "rule ended": Flow(GUARD, "Forbid", "forbid", "guard", "", "RULE={rule}", ("Select SSH from 192.0.2.0/24",)),
     "server": Flow("servers/new", "Make it", "make", "server", "name={name} image={guest} flavor={tiny} network={network} key=mine", "IMAGE=guest SIZE=tiny NETWORK={name} KEY=mine"),
     "server guarded": Flow(GUARD, "Put it in", "put in", "server", "server={server}", "SERVER={name}"),

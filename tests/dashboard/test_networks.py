@@ -12,7 +12,7 @@ import pytest
 import sqlalchemy as sa
 
 from core.errors import Refused
-from dashboard.security_groups import wanted_rule, what, whence
+from dashboard.security_groups import rule_from_form, what, whence
 from tests.console_site import ConsoleSite, Person
 
 API_CALLS_MAX = 6
@@ -129,7 +129,7 @@ def test_a_security_group_lets_in_what_it_says(cloud: Cloud) -> None:
     place = cloud.admin.post("/console/security-groups", name="front").path
     rule = {"kind": "SSH", "port": "", "protocol": "tcp", "source": "range", "range": "10.0.0.0/8"}
     assert "in SSH 10.0.0.0/8" in cloud.admin.post(f"{place}/allow", **rule).main
-    ports = {**rule, "kind": "other", "port": "8000 - 8080", "source": "group"}
+    ports = {**rule, "kind": "other", "port": "8000 - 8080", "source": "group", "range": ""}
     page = cloud.admin.post(f"{place}/allow", **ports)
     assert "in TCP 8000 to 8080 servers in front" in page.main
     assert len(cloud.site.calls) <= API_CALLS_MAX
@@ -180,7 +180,7 @@ def test_rules_in_words() -> None:
 def test_ports_that_are_none(port: str) -> None:
     form = {"kind": "other", "port": port, "protocol": "tcp", "source": "", "range": ""}
     with pytest.raises(Refused):
-        wanted_rule(form, "g")
+        rule_from_form(form, "g")
 
 
 @pytest.mark.parametrize("kind", ["network", "security-group"])

@@ -18,4 +18,4 @@ def test_an_endless_number_is_no_number() -> None:
         lifecycle.new_rule(form)
     form = {"kind": "", "protocol": "tcp", "port": LONG, "source": "all", "range": ""}
     with pytest.raises(Refused, match="number"):
-        security_groups.wanted_rule(form, "g")
+        security_groups.rule_from_form(form, "g")

@@ -10,7 +10,7 @@ import pytest
 from core.installation import Installation
 from dashboard import drawing
 from dashboard.operators import headline
-from dashboard.overview import Limit, full, sentence, todos_of
+from dashboard.overview import Limit, full, summary, todos_of
 from dashboard.requests import waterfall
 from tests.dashboard.visitor import Visitor
 from tests.running_cloud import RunningCloud
@@ -134,7 +134,7 @@ def test_what_is_full_is_said() -> None:
         ("bad", "Servers: none left"),
         ("warn", "Memory: nearly all taken"),
     ]
-    assert sentence(None, told, "demo") == "1 thing needs you"
+    assert summary(None, len(told), "demo") == "2 items need attention"
 
 
 def test_who_is_away_is_named_once() -> None:
@@ -148,6 +148,8 @@ def test_who_is_away_is_named_once() -> None:
     ring |= {"change": None, "staged": [], "devices": devices}
     assert headline(ring) == "All 1,024 partitions have their 3 copies"
     ring["missing"] = 7
+    repairing = todos_of({"ring": ring, "health": {"findings": []}})
+    assert [todo.title for todo in repairing] == ["7 of 1,024 partitions lack a copy"]
     devices[3] |= {"state": "silent", "missing": 7}
     assert headline(ring) == "7 of 1,024 partitions lack a copy: oak-1 is away"
     findings = [{"name": "node oak", "good": False, "text": "does not answer", "note": False}]

@@ -1,0 +1,87 @@
+"""The failed resources and firing alarms of a project, for the overview page."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import NamedTuple
+from urllib.parse import quote, urlencode
+
+from dashboard import alarms, servers, stacks, volumes
+from dashboard.visit import PREFIX, Visit, checked
+
+LIMIT = 20
+"""The most failures of one resource type that the overview requests."""
+
+
+class Failure(NamedTuple):
+    """A resource that needs attention. `link` is the path of its console page."""
+
+    title: str
+    reason: str
+    link: str
+
+
+def _link(page: str, resource_id: str) -> str:
+    return f"{PREFIX}/{page}/{quote(resource_id, safe='')}"
+
+
+async def _failed_servers(visit: Visit) -> list[Failure]:
+    path = f"{servers.TOP}/servers/detail?status=ERROR&limit={LIMIT}"
+    reply = checked(servers.SERVICE, await visit.ask("GET", path, headers=servers.VERSION))
+    return [
+        Failure(
+            f"Server {server['name']} has failed",
+            server.get("fault", {}).get("message", "Its status is ERROR."),
+            _link("server", server["id"]),
+        )
+        for server in reply.body["servers"]
+    ]
+
+
+async def _failed_volumes(visit: Visit) -> list[Failure]:
+    # Cinder filters by one status only, and has several error statuses.
+    body = await volumes.ask(visit, "GET", "/volumes/detail?sort=updated_at:desc&limit=200")
+    return [
+        Failure(
+            f"Volume {volume['name'] or volume['id']} has failed",
+            f"Its status is {volume['status']}.",
+            _link("volume", volume["id"]),
+        )
+        for volume in body["volumes"]
+        if volume["status"].startswith("error")
+    ][:LIMIT]
+
+
+async def _failed_stacks(visit: Visit) -> list[Failure]:
+    body = await stacks.ask(visit, "GET", f"/stacks?status=FAILED&limit={LIMIT}")
+    return [
+        Failure(
+            f"Stack {stack['stack_name']} has failed",
+            f"{stack['stack_status']}: {stack['stack_status_reason']}",
+            _link("stack", stack["id"]),
+        )
+        for stack in body["stacks"]
+    ]
+
+
+async def _firing_alarms(visit: Visit) -> list[Failure]:
+    query = urlencode({"q.field": "state", "q.op": "eq", "q.value": "alarm", "limit": LIMIT})
+    reply = checked(alarms.SERVICE, await visit.ask("GET", f"{alarms.TOP}/alarms?{query}"))
+    return [
+        Failure(
+            f"Alarm {alarm['name']} is firing",
+            alarm["state_reason"],
+            _link("alarm", alarm["alarm_id"]),
+        )
+        for alarm in reply.body
+    ]
+
+
+QUERIES: dict[str, Callable[[Visit], Awaitable[list[Failure]]]] = {
+    "alarms": _firing_alarms,
+    "servers": _failed_servers,
+    "volumes": _failed_volumes,
+    "stacks": _failed_stacks,
+}
+"""By the console page that needs the same service. Each makes one API call, and raises
+RingstackError if the call fails."""
