@@ -1,7 +1,8 @@
-"""Which cloud a command means when nobody says so with `--data`.
+"""Selection of the data directory for commands that are called without `--data`.
 
-The same one for everybody on a machine: `sudo ringstack` finds the cloud of whoever calls it, a cloud that was started with `--data` is
-remembered, and `make install` names one for all users.
+The order is: the RINGSTACK_DATA variable, the cloud in the user's home directory (under `sudo`,
+also the caller's), then the machine's cloud that `make install` configured. `--data` applies to
+one command only, and never changes this selection.
 """
 
 from __future__ import annotations
@@ -14,13 +15,9 @@ from pathlib import Path
 
 from core.errors import Conflict
 from core.installation import Installation
-from core.real import make_directory, write_durably
 
 VARIABLE = "RINGSTACK_DATA"
 HOME_DATA = Path(".local/share/ringstack")  # below the home directory: where a new cloud is made
-NOTE = Path(
-    "ringstack/data"
-)  # below a user's settings: the directory that was last named with `--data`
 MACHINE_NOTE = Path("/etc/ringstack/data")  # the cloud that the machine starts
 
 
@@ -65,7 +62,7 @@ def as_it_runs(data: Path) -> Path:
 
 
 def meaning(data: Path) -> dict[str, str]:
-    """The environment in which commands mean this cloud, and nobody remembers it afterwards."""
+    """Return the environment variables that select this cloud for a command."""
     return {VARIABLE: str(data.absolute())}
 
 
@@ -84,11 +81,7 @@ def own_data() -> Path:
 
 
 def _candidates() -> Iterator[Path]:
-    homes = list(_homes())
-    yield from (home / HOME_DATA for home in homes)
-    for home in reversed(homes):  # what root has tried once does not hide the caller's
-        yield from _remembered(home / ".config" / NOTE)
-    yield from _remembered(_own_note())
+    yield from (home / HOME_DATA for home in _homes())
     yield from _noted(MACHINE_NOTE)
 
 
@@ -101,30 +94,6 @@ def _homes() -> Iterator[Path]:
             yield Path(pwd.getpwnam(caller).pw_dir)
 
 
-def _own_note() -> Path:
-    """With `sudo` that of whoever called it, who is to find the same cloud without."""
-    *_, home = _homes()
-    return Path(os.environ.get("XDG_CONFIG_HOME") or home / ".config") / NOTE
-
-
-def _remembered(note: Path) -> Iterator[Path]:
-    """What a user has noted, while it is that user's or root's: what was removed in /tmp, say, anybody can make again."""
-    for data in _noted(note):
-        with contextlib.suppress(OSError):
-            if data.stat().st_uid in {0, note.stat().st_uid}:
-                yield data
-
-
 def _noted(note: Path) -> Iterator[Path]:
     with contextlib.suppress(OSError, ValueError):
         yield Path(os.fsdecode(note.read_bytes()).removesuffix("\n"))
-
-
-def remember(data: Path) -> None:
-    """Have further commands of this user find a cloud without `--data`, as long as there is none where they look first."""
-    note = _own_note()
-    if data == default_data():
-        return
-    with contextlib.suppress(OSError):  # a home that cannot be written is no reason not to start
-        make_directory(note.parent)
-        write_durably(note, os.fsencode(f"{data}\n"))

@@ -10,11 +10,11 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from bench.target import own_cloud
 from cli import whose
 from cli.autostart import install_all, unit_text, warnings
 from cli.main import main
 from core.errors import Conflict, Refused
+from tests.running_cloud import RunningCloud
 
 
 @pytest.fixture
@@ -33,33 +33,16 @@ def cloud(data: Path) -> Path:
     return data
 
 
-def test_a_cloud_is_found_where_it_is(home: Path, tmp_path: Path) -> None:
-    """The machine's, then one that was named once, then that of the home directory, then what the shell says."""
-    own = home / ".local/share/ringstack"
-    assert whose.default_data() == own
-    machine = cloud(tmp_path / "srv")
-    whose.MACHINE_NOTE.write_text(f"{machine}\n")
-    assert whose.default_data() == machine
-    named = cloud(tmp_path / "big disk")
-    whose.remember(named)
-    assert whose.default_data() == named
-    shutil.rmtree(named)
-    assert whose.default_data() == machine
-    cloud(own)
-    whose.remember(machine)
-    assert whose.default_data() == own
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root gives a directory to somebody else")
-def test_a_remembered_place_that_is_a_strangers_by_now_is_not_meant(
+def test_the_home_cloud_takes_precedence_over_the_installed_cloud(
     home: Path, tmp_path: Path
 ) -> None:
-    """What was removed in /tmp anybody can make again, with links in it that lead root's writes elsewhere."""
-    named = cloud(tmp_path / "tried")
-    whose.remember(named)
-    assert whose.default_data() == named
-    os.chown(named, 65534, 65534)
-    assert whose.default_data() == home / ".local/share/ringstack"
+    home_data = home / ".local/share/ringstack"
+    assert whose.default_data() == home_data
+    installed = cloud(tmp_path / os.fsdecode(b"gro\xdf"))
+    whose.MACHINE_NOTE.write_bytes(os.fsencode(f"{installed}\n"))
+    assert whose.default_data() == installed
+    cloud(home_data)
+    assert whose.default_data() == home_data
 
 
 def test_the_shell_and_sudo_say_whose_cloud_it_is(
@@ -83,36 +66,18 @@ def test_the_shell_and_sudo_say_whose_cloud_it_is(
     assert "--data DIR" in result.output
 
 
-def test_with_and_without_sudo_the_same_cloud_is_remembered(
-    home: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Whatever root has tried before; and a name need not be text."""
-    whose.remember(cloud(tmp_path / "tried"))
-    assert (home / ".config").is_dir()
-    monkeypatch.setenv("SUDO_USER", "ann")
-    monkeypatch.setattr(os, "geteuid", lambda: 0)
-    account = pwd.struct_passwd(("ann", "x", 7, 7, "", str(tmp_path / "ann"), "/bin/sh"))
-    monkeypatch.setattr(pwd, "getpwnam", lambda _: account)
-    named = cloud(tmp_path / os.fsdecode(b"gro\xdf"))
-    whose.remember(named)
-    assert whose.default_data() == named
-    monkeypatch.delenv("SUDO_USER")
-    monkeypatch.setenv("HOME", account.pw_dir)
-    assert whose.default_data() == named
-    callers = cloud(tmp_path / "ann" / whose.HOME_DATA)
-    monkeypatch.setenv("SUDO_USER", "ann")
-    monkeypatch.setenv("HOME", str(home))
-    assert whose.default_data() == callers
-
-
 @pytest.mark.slow
-def test_a_cloud_of_a_benchmark_is_not_remembered(home: Path, tmp_path: Path) -> None:
-    """Commands would go to it while it runs, and to none afterwards."""
-    mine = cloud(tmp_path / "mine")
-    whose.remember(mine)
-    with own_cloud(tmp_path / "measured"):
-        assert whose.default_data() == mine
-    assert (home / ".config" / whose.NOTE).read_text() == f"{mine}\n"
+def test_starting_another_cloud_does_not_change_the_default(home: Path, tmp_path: Path) -> None:
+    installed = cloud(tmp_path / "installed")
+    whose.MACHINE_NOTE.write_text(f"{installed}\n")
+    scratch = RunningCloud(tmp_path / "scratch")
+    try:
+        output = scratch.up("--devices", "1")
+    finally:
+        scratch.end()
+    assert whose.default_data() == installed
+    assert not home.exists()
+    assert f"down --data {scratch.data}" in output
 
 
 def test_a_machine_starts_its_cloud(tmp_path: Path) -> None:
