@@ -30,6 +30,7 @@ from cli.up import (
     start,
     welcome,
 )
+from core.data_format import DATA_FORMAT, describe_mismatch
 from core.errors import Conflict, Corrupt, Refused, RingstackError
 from core.installation import Config, Installation, Secrets, is_loopback, object_url
 from core.link import Link
@@ -167,10 +168,15 @@ def join(
     )
     check_cluster_listen(cluster_listen)
     check_ports_free(config.listen, config.object_port, config.api_port)
+    written = (installation.identity, installation.ring, installation.keys.parent)
+    new_directories = [directory for directory in written if not directory.exists()]
     try:
         become_member(installation, config, address.removeprefix("tls:"), token_text, paths)
     except BaseException:
-        shutil.rmtree(installation.identity, ignore_errors=True)
+        # Without this cleanup, a repeated join would take the directory for an existing cloud.
+        if not installation.exists:
+            for directory in new_directories:
+                shutil.rmtree(directory, ignore_errors=True)
         raise
     if not no_start and as_json:
         start(installation, detach=True)
@@ -210,6 +216,7 @@ def become_member(
         tuple(str(path) for path in paths),
         config.objectd_count,
         config.plain_links,
+        DATA_FORMAT,
     )
 
     async def ask_to_join() -> tuple[bytes, wire.Welcome]:
@@ -223,10 +230,12 @@ def become_member(
 def store_welcome(
     installation: Installation, config: Config, pem: bytes, welcome: wire.Welcome
 ) -> None:
-    """Write what the keeper has handed over; the settings last. Raises Corrupt."""
+    """Write what the keeper has handed over; the settings last. Raises Corrupt, Refused."""
     from noded import authority
     from ring.file import decode_epoch
 
+    if welcome.data_format != DATA_FORMAT:
+        raise Refused("OtherDataFormat", describe_mismatch("the cluster", welcome.data_format))
     for directory in (installation.run, installation.logs, installation.ring):
         make_directory(directory)
     authority.store_certificate(installation.identity, welcome.certificate, pem)

@@ -14,7 +14,9 @@ from pathlib import Path
 
 from rich.console import Console
 
+from apid.operate.processes import processes
 from cli.guest import image as guest_image
+from cli.guests import COMPUTE
 from cli.image import Cloud as Images
 from cli.openstack import Body, OpenStack, until
 from core.errors import RingstackError, Unavailable
@@ -189,7 +191,14 @@ def wait_for_host(installation: Installation) -> None:
     async def wait() -> None:
         cloud, name = OpenStack(installation), installation.config().node
         await cloud.log_in()
-        await until(lambda: cloud.host_is_up(name), "the start of this host", HOST_S)
+
+        async def is_up() -> bool | None:
+            # After a restart, the API lists the host as up before its agent has reported.
+            is_listed = await cloud.host_is_up(name)
+            agents = [row for row in processes(installation) if row["name"] == COMPUTE]
+            return is_listed if all(agent["ready"] for agent in agents) else None
+
+        await until(is_up, "the start of this host", HOST_S)
 
     asyncio.run(wait())
 

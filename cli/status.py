@@ -50,6 +50,8 @@ def status(data: Path, *, as_json: bool) -> None:
         state = "" if row["ready"] else "  (not ready)" if row["pid"] else "  (about to start)"
         if row.get("silent") or row.get("starting"):
             state = "  (does not respond)" if row["silent"] else "  (starting)"
+        if row.get("waiting_for"):
+            state = f"  (waiting for {row['waiting_for']})"
         click.echo(
             f"{row['name']:<12} {row['pid']:>7} {row['pss_bytes'] / MIB:>5.1f} MiB"
             f"  {row['restarts']:>8}  {ports}{state}"

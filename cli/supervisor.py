@@ -18,7 +18,7 @@ import signal
 import socket
 import sys
 import time
-from collections.abc import Coroutine
+from collections.abc import AsyncIterator, Coroutine
 from pathlib import Path
 from typing import NamedTuple
 
@@ -30,7 +30,7 @@ from cli.ownership import hand_over
 from cli.restart import after_exit
 from core import log as logs
 from core.ballast import Ballast
-from core.daemon_state import STOPPED, DaemonState
+from core.daemon_state import STOPPED, WAITING, DaemonState
 from core.errors import Conflict
 from core.identity_place import identity_place
 from core.installation import Installation
@@ -95,7 +95,7 @@ class Daemon:
         self._alive_fd = -1
         self._has_spoken = True  # since it was looked at last
         self._silent_s = 0.0
-        self._shown = (False, False, False)  # ready, starting, silent: as `status` has it
+        self._shown = (False, False, False, "")  # The fields of `state` that were last written.
         self._reporting: asyncio.Task[None] | None = None
 
     async def start(self, timeout_s: float = READY_TIMEOUT_S) -> bool:
@@ -128,25 +128,37 @@ class Daemon:
         os.close(alive)
         self.state.pid = self._process.pid
         self.state.ready, self.state.starting = False, True
-        self._reporting = asyncio.create_task(self._hear_report(reader))
-        await asyncio.wait([self._reporting], timeout=timeout_s)
-        if self._reporting.done():
-            return self.state.ready
+        self.state.waiting_for = ""
+        reported = asyncio.Event()
+        self._reporting = asyncio.create_task(self._read_reports(reader, reported))
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await reported.wait()
+        if reported.is_set():
+            return self.state.ready or bool(self.state.waiting_for)
         doing = (
             "recovers its log, or waits for its disk" if self.spec.recovers else "does not serve"
         )
         log.warning("%s still %s", self.spec.name, doing)
         return self.spec.recovers
 
-    async def _hear_report(self, reader: int) -> None:
-        report = await read_pipe(reader)
-        self.state.starting = False
-        if report:
-            ports = msgspec.json.decode(report, type=dict[str, int])
-            self.state.served = ports.pop("served", 0)
-            self.state.refused = ports.pop("refused", 0)
-            self.state.ports = ports
-            self.state.ready = True
+    async def _read_reports(self, reader: int, reported: asyncio.Event) -> None:
+        """Apply the daemon's start-up reports. Set `reported` when it serves, waits or exits."""
+        try:
+            async for line in read_lines(reader):
+                if line.startswith(WAITING):
+                    self.state.waiting_for = line.removeprefix(WAITING).decode().strip()
+                    log.warning("%s is waiting for %s", self.spec.name, self.state.waiting_for)
+                    reported.set()
+                    continue
+                ports = msgspec.json.decode(line, type=dict[str, int])
+                self.state.served = ports.pop("served", 0)
+                self.state.refused = ports.pop("refused", 0)
+                self.state.ports = ports
+                self.state.ready, self.state.waiting_for = True, ""
+        finally:
+            self.state.starting = False
+            reported.set()
 
     def _listen_for_life(self) -> int:
         """What a new process writes to while its event loop goes round."""
@@ -178,7 +190,7 @@ class Daemon:
         if self._silent_s >= hang.SILENT_S:
             self._kill_if_hung()
         state, shown = self.state, self._shown
-        self._shown = (state.ready, state.starting, state.silent)
+        self._shown = (state.ready, state.starting, state.silent, state.waiting_for)
         return shown != self._shown
 
     def _kill_if_hung(self) -> None:
@@ -245,15 +257,16 @@ def thread_states(pid: int) -> str:
     return states
 
 
-async def read_pipe(fd: int) -> bytes:
-    """Everything written to a pipe until its end."""
+async def read_lines(fd: int) -> AsyncIterator[bytes]:
+    """Yield the lines written to a pipe, and close the pipe at its end."""
     loop = asyncio.get_running_loop()
     stream = asyncio.StreamReader()
     transport, _ = await loop.connect_read_pipe(
         lambda: asyncio.StreamReaderProtocol(stream), os.fdopen(fd, "rb", 0)
     )
     try:
-        return await stream.read()
+        async for line in stream:
+            yield line
     finally:
         transport.close()
 
@@ -339,7 +352,8 @@ class Supervisor:
         for order in sorted({daemon.spec.order for daemon in wanted}):
             group = [daemon for daemon in wanted if daemon.spec.order == order]
             results = await asyncio.gather(*(daemon.start() for daemon in group))
-            if not all(results):
+            # A late daemon that fails is restarted; it must not keep the others from starting.
+            if not all(results) and not late:
                 return False
             if any(one.state.refused for one in group) and not any(
                 one.state.served for one in group

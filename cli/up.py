@@ -19,13 +19,15 @@ from typing import Any
 import click
 import msgspec
 
+from apid.operate.processes import processes
+from apid.operate.shared_disks import shared_disk_warning
 from cli import guests
 from cli.install import REGION, default_proxy_count, device_paths, install
 from cli.listener import listener_at
 from cli.options import data_option, without_option
 from cli.public_address import keep_own_certificate, public_options
 from cli.readdress import check_addresses, check_cluster_listen, follow_address, open_to_others
-from cli.whose import default_data, remember
+from cli.whose import default_data
 from core import keyring
 from core.ballast import LEFT_BYTES
 from core.daemon_state import STOPPED, DaemonState
@@ -137,7 +139,6 @@ def up(
         change(installation, {**place, **public}, cluster_listen, plain_links=plain_links)
     move(installation, public)
     keep_own_certificate(installation)
-    remember(installation.data)
     config = installation.config()
     check_addresses(config)
     check_storage_classes(installation)
@@ -265,6 +266,13 @@ def check_unchanged(
 
 def welcome(installation: Installation, began: float) -> None:
     """Say where the cloud is once all of it serves, and how long that has taken since `began`."""
+    if blocked := [row for row in processes(installation) if row.get("waiting_for")]:
+        click.echo(panel(installation, "partly running: storage has started, the APIs have not"))
+        for row in blocked:
+            click.echo(f"  warning      {row['name']} is waiting for {row['waiting_for']}")
+        click.echo("               The APIs return 503, and start when the database responds.")
+        warn_of_devices(installation)
+        return
     told = make_servers_possible(installation)
     click.echo(panel(installation, f"ready in {time.monotonic() - began:.1f} s"))
     warn_of_devices(installation)
@@ -282,6 +290,8 @@ def warn_of_devices(installation: Installation) -> None:
         click.echo(f"  warning      {refused} devices are not served: {why}")
     if late:
         click.echo(f"  warning      {', '.join(late)} still recovers its log: {why}")
+    if warning := shared_disk_warning(installation):
+        click.echo(f"  warning      {warning}")
 
 
 def make_servers_possible(installation: Installation) -> dict[str, str]:
@@ -395,6 +405,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     """Start the supervisor and wait until everything serves. Raises Unavailable with the log's end."""
     from noded import keepsake
 
+    installation.upgrade_data_format()
     for directory in (installation.run, installation.logs):
         directory.mkdir(exist_ok=True, mode=0o700)
     make_directory(installation.policy)  # empty, for the operator to write in

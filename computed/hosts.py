@@ -28,8 +28,13 @@ RESERVED_MB = 512
 
 
 def alive(service: Service, row: Row) -> bool:
-    """Whether a host has reported lately, and nobody has said that it is down."""
-    return not row["forced_down"] and service.now_us() - row["seen_us"] < DOWN_AFTER_US
+    """Return True if a host has a recent heartbeat and no operator has forced it down."""
+    return not row["forced_down"] and heartbeat_age_us(service, row["seen_us"]) < DOWN_AFTER_US
+
+
+def heartbeat_age_us(service: Service, heartbeat_us: int) -> int:
+    """Return the age of a host's last heartbeat, excluding an outage of the control plane."""
+    return service.database.outages.heartbeat_age_us(heartbeat_us, service.now_us())
 
 
 async def named(db: Connection, name: str) -> Row | None:
@@ -194,14 +199,14 @@ async def views(db: Connection, service: Service, ask: Ask) -> list[HostView]:
     if schedule.wanted_hypervisor(ask):
         found = await db.execute(sa.select(TABLE.c.id, TABLE.c.capacity))
         kinds = {name: str(told.get("hypervisor_type", "")) for name, told in found.all()}
-    fresh_us = service.now_us() - DOWN_AFTER_US
+    now_us, outages = service.now_us(), service.database.outages
     none: frozenset[str] = frozenset()
     return [
         HostView(
             host_id,
             name,
             _zone_in(by_host.get(name, ())),
-            not forced_down and seen_us > fresh_us,
+            not forced_down and outages.heartbeat_age_us(seen_us, now_us) < DOWN_AFTER_US,
             not disabled,
             {
                 schedule.VCPU: Stock(*sizes[:5]) if sizes[0] is not None else schedule.NOTHING,

@@ -13,13 +13,14 @@ from core.api.local import LocalApps
 from core.database import Database
 from core.env import Env
 from core.feed import Feeds
+from core.outage import HEARTBEAT_TIMEOUT_US
 from core.policy import Policy
 from core.service_identity import SERVICE, on_behalf
 from imaged.image_api import ImageAPI
 from networkd.port_api import PortAPI
 
 ZONE = "nova"  # the zone of hosts that no aggregate gives another
-DOWN_AFTER_US = 15_000_000  # a host that has not reported for so long is down
+DOWN_AFTER_US = HEARTBEAT_TIMEOUT_US  # a host that has not reported for so long is down
 
 
 @dataclass(frozen=True)

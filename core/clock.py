@@ -20,6 +20,11 @@ class Clock:
         self._us = 0
         self._at_s = 0.0
 
+    @property
+    def is_set(self) -> bool:
+        """Whether the clock has been set at least once."""
+        return bool(self._us)
+
     def set(self, now_us: int) -> None:
         """It is so late now."""
         self._us, self._at_s = now_us, asyncio.get_running_loop().time()

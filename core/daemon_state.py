@@ -6,6 +6,8 @@ import msgspec
 
 # A supervisor tells who has started it "ready", or the names of daemons that failed, or this: it was told to stop first.
 STOPPED = b"stopped"
+# Prefix of a line that a daemon may send before its ready report; see `process.report_waiting`.
+WAITING = b"waiting "
 
 
 class DaemonState(msgspec.Struct):
@@ -21,3 +23,4 @@ class DaemonState(msgspec.Struct):
     module: str = ""
     starting: bool = False  # it runs, and has yet to say that it serves
     silent: bool = False  # it serves, and has not said for some seconds that it is alive
+    waiting_for: str = ""  # The external dependency that blocks its start-up, if any.

@@ -14,6 +14,7 @@ import struct
 from typing import NamedTuple
 
 from core import limits
+from core.data_format import DATA_FORMAT, describe_mismatch
 from core.errors import Corrupt
 
 # head length, body length, call number, ring epoch, device, operation, status
@@ -21,7 +22,8 @@ HEADER = struct.Struct("<IIIIIBBxx")
 HEADER_BYTES = HEADER.size
 NONCE_BYTES = 32
 MAC_BYTES = 32
-MAGIC = b"RSTK\x01"
+PROTOCOL = b"RSTK"
+MAGIC = PROTOCOL + bytes([DATA_FORMAT])
 HELLO_BYTES = len(MAGIC) + NONCE_BYTES
 PROOF_BYTES = NONCE_BYTES + MAC_BYTES
 
@@ -84,9 +86,16 @@ def hello(nonce: bytes) -> bytes:
 
 
 def read_hello(data: bytes) -> bytes:
-    """Nonce of a server's hello. Raises Corrupt when it is not one of ours."""
-    if data[: len(MAGIC)] != MAGIC:
+    """Return the nonce of a server's hello message (HELLO_BYTES long).
+
+    Raises:
+        Corrupt: The server uses another protocol or another data format. A node must never
+            receive records from a peer with a newer format, because it would misread them.
+    """
+    if data[: len(PROTOCOL)] != PROTOCOL:
         raise Corrupt("BadHello", "the other side does not speak this protocol")
+    if data[: len(MAGIC)] != MAGIC:
+        raise Corrupt("BadHello", describe_mismatch("the peer", data[len(PROTOCOL)]))
     return data[len(MAGIC) :]
 
 

@@ -13,6 +13,7 @@ from urllib.parse import quote, urlsplit
 
 import msgspec
 
+from core.data_format import DATA_FORMAT, UNVERSIONED, check_data_format
 from core.errors import Corrupt, NotFound
 from core.real import is_empty, write_durably
 
@@ -41,6 +42,9 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     `public_url` and `public_object_url` are where clients find the APIs and the object store when that is not this machine's own
     address (SCHEME://HOST[:PORT]); `trusted_proxies` are addresses and networks whose X-Forwarded headers count. `certificate` and
     `certificate_key` are PEM files for HTTPS, empty for none.
+
+    `data_format` is not a setting: it records the version of the stored data (`core.data_format`).
+    Releases that predate the version reject the file because they do not know the key.
     """
 
     installation: str
@@ -70,6 +74,7 @@ class Config(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     )
     encrypt_objects: bool = False  # also those of containers that do not ask for it
     storage_classes: dict[str, str] = {}  # of S3, each with the storage policy that it means here
+    data_format: int = UNVERSIONED
 
 
 def host_of(config: Config) -> str:
@@ -175,7 +180,16 @@ class Installation:
         return (self.data / CONFIG).exists()
 
     def config(self) -> Config:
-        """Settings. Raises NotFound before the first `up`, Corrupt when the file is damaged."""
+        """Return the settings.
+
+        Every daemon reads the settings before it opens a device or a database, so this is also
+        the check of the data format version.
+
+        Raises:
+            NotFound: The directory holds no cloud.
+            Corrupt: The file is damaged.
+            Refused: A newer release has upgraded the directory.
+        """
         config = self._load(CONFIG, Config)
         if not config.certificate:
             return config
@@ -191,7 +205,9 @@ class Installation:
     def _load(self, name: str, kind: type[T]) -> T:
         path = self.data / name
         try:
-            return msgspec.json.decode(path.read_bytes(), type=kind)
+            document = path.read_bytes()
+            check_data_format(document, str(path))
+            return msgspec.json.decode(document, type=kind)
         except FileNotFoundError:
             raise NotFound(
                 "NoInstallation",
@@ -209,7 +225,17 @@ class Installation:
         """Replace the settings alone. Files below the directory are named from there: it may be moved."""
         if config.certificate:
             config = self._with_files(config, self._from_here)
-        self._write(CONFIG, config)
+        self._write(CONFIG, msgspec.structs.replace(config, data_format=DATA_FORMAT))
+
+    def upgrade_data_format(self) -> None:
+        """Record this release's data format durably, so that older releases refuse the directory.
+
+        Call this before writing to a device or a database. Raises OSError and the errors of
+        `config`.
+        """
+        config = self.config()
+        if config.data_format < DATA_FORMAT:
+            self.write_config(config)
 
     def _from_here(self, path: Path) -> Path:
         return path.relative_to(self.data) if path.is_relative_to(self.data) else path

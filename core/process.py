@@ -20,6 +20,7 @@ import msgspec
 import uvloop
 
 from core import log
+from core.daemon_state import WAITING
 from core.http import HttpServer
 from core.link import FrameServer
 from core.memory import give_back_when_quiet
@@ -50,6 +51,18 @@ def report_ready(ports: dict[str, int]) -> None:
     if fd is not None:
         os.write(int(fd), msgspec.json.encode(ports))
         os.close(int(fd))
+
+
+def report_waiting(dependency: str) -> None:
+    """Report to the supervisor that start-up is blocked by an external dependency.
+
+    The supervisor then starts the other daemons without this one. Call `report_ready` later.
+
+    Args:
+        dependency: A noun phrase for `ringstack status`, such as "the database".
+    """
+    if (fd := os.environ.get(READY_FD)) is not None:
+        os.write(int(fd), WAITING + " ".join(dependency.split())[:300].encode() + b"\n")
 
 
 async def say_alive() -> None:

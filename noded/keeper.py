@@ -13,11 +13,13 @@ from pathlib import Path
 
 import msgspec
 
+from core.data_format import DATA_FORMAT, describe_mismatch
 from core.errors import Conflict, Refused
 from core.installation import Config, Installation, identity_url
 from core.roster import Member, Roster, decode_signed, encode_signed
 from core.trust import AUTHORITY, ROSTER
 from noded import authority, token
+from noded.shared_keys import KINDS
 from noded.wire import Application, Readdressed, Welcome
 from ring.draft import Draft
 from ring.epoch import Epoch
@@ -116,11 +118,17 @@ def admit(installation: Installation, application: Application, now_us: int) -> 
     directory, store = installation.identity, RingStore(installation.ring)
     with store.locked():
         token.check(directory, application.secret, now_us)
+        if application.data_format != DATA_FORMAT:
+            text = describe_mismatch("the joining node", application.data_format)
+            raise Refused("OtherDataFormat", text)
         epoch = store.current()
         if epoch is None:
             raise Refused("NoRing", "the keeper has no ring yet")
-        require_newest(roster_of(installation), epoch)
-        roster = roster_of(installation).with_member(application.member)
+        roster = roster_of(installation)
+        require_newest(roster, epoch)
+        keys = key_files(installation)
+        if not is_repeated_join(roster, epoch, application.member):
+            roster = roster.with_member(application.member)
         certificate = authority.issue(directory, application.member.name, application.public_key)
         draft = with_devices(store.draft(), epoch, application)
         signed = authority.sign(directory, roster)
@@ -138,18 +146,34 @@ def admit(installation: Installation, application: Application, now_us: int) -> 
         config.domains,
         config.database,
         msgspec.json.encode(installation.secrets()),
-        key_files(installation),
+        keys,
         identity_url(config),
+        DATA_FORMAT,
     )
 
 
+def is_repeated_join(roster: Roster, epoch: Epoch, member: Member) -> bool:
+    """Return True if an earlier join listed this node, but never gave it a device in the ring.
+
+    A join can fail on the new machine after the first node has listed it. The operator may then
+    repeat the command with a new token. Name, address and zone must all be the same, so that a
+    different machine with the same host name cannot replace a working node.
+    """
+    is_listed = roster.member(member.name) == member and member.name != roster.keeper
+    return is_listed and not devices_of(epoch.devices, member.name)
+
+
 def key_files(installation: Installation) -> dict[str, bytes]:
-    """The keys of the identity service, which every node must have to read each other's tokens."""
+    """Return the keys that all nodes share, by path relative to DATA/keys (`KIND/NUMBER`).
+
+    Other files in that directory, such as the node's private signing key, stay on this node.
+    """
     root = installation.data / "keys"
     return {
-        str(path.relative_to(root)): path.read_bytes()
-        for path in sorted(root.rglob("*"))
-        if path.is_file() and not path.name.startswith(".")
+        f"{kind}/{path.name}": path.read_bytes()
+        for kind in KINDS
+        for path in sorted((root / kind).glob("*"))
+        if path.name.isdecimal()
     }
 
 

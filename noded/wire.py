@@ -10,6 +10,7 @@ from typing import TypeVar
 
 import msgspec
 
+from core.data_format import UNVERSIONED
 from core.errors import Corrupt
 from core.roster import Member
 from ring.goal import Throttle
@@ -59,6 +60,7 @@ class Application(msgspec.Struct, array_like=True, frozen=True):
     devices: tuple[str, ...]
     objectd_count: int | None
     plain_links: bool
+    data_format: int = UNVERSIONED
 
 
 class Readdressed(msgspec.Struct, array_like=True, frozen=True):
@@ -81,6 +83,7 @@ class Welcome(msgspec.Struct, array_like=True, frozen=True):
     secrets: bytes
     keys: dict[str, bytes]  # files below DATA/keys: what seals tokens and stored credentials
     identity: str  # address of the identity service's API
+    data_format: int = UNVERSIONED
 
 
 def encode(value: object) -> bytes:

@@ -52,6 +52,17 @@ class Care:
             tasks[1].cancel()
             tasks[1] = asyncio.get_running_loop().create_task(self._let_go(device))
 
+    async def stop(self) -> None:
+        """Cancel all background tasks and wait for them. Call this before closing the devices.
+
+        A health check that ran on a closed device would report it as failed, and the failure
+        would discard the device's index.
+        """
+        tasks = [task for device_tasks in self._tasks.values() for task in device_tasks]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
     async def _watch(self, device: Device) -> None:
         """Wait until the device has failed and could be opened again; then let go of it."""
         attempt = 0

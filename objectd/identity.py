@@ -1,4 +1,4 @@
-"""The file at the root of a device that says which one it is."""
+"""The `device.json` file, which identifies a device and records its data format version."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 
 import msgspec
 
+from core.data_format import DATA_FORMAT, UNVERSIONED, check_data_format
 from core.errors import Corrupt
 from core.installation import IDENTITY
 from core.real import write_durably
@@ -14,22 +15,64 @@ from core.summed import with_sum, without_sum
 from objectd.device import DeviceIdentity
 
 
+class _IdentityFile(msgspec.Struct, frozen=True):
+    """The stored form of a `DeviceIdentity`.
+
+    Releases without a data format version ignore unknown keys here, but require `seed`. Storing it
+    as `ring_seed` makes them refuse the device, even under a `config.json` restored from a backup.
+    """
+
+    device: int
+    name: str
+    installation: str
+    part_power: int
+    ring_seed: int
+    data_format: int
+
+
 def read_identity(path: Path) -> DeviceIdentity:
-    """Who the device in a directory is. Raises Corrupt, OSError."""
-    data = (path / IDENTITY).read_bytes()
+    """Return the identity of the device in the directory `path`.
+
+    Raises:
+        Corrupt: The file is damaged.
+        Refused: A newer release has opened the device.
+        OSError: The file cannot be read.
+    """
+    document = without_sum((path / IDENTITY).read_bytes(), IDENTITY)
     try:
-        return msgspec.json.decode(without_sum(data, IDENTITY), type=DeviceIdentity)
+        if check_data_format(document, str(path / IDENTITY)) == UNVERSIONED:
+            return msgspec.json.decode(document, type=DeviceIdentity)
+        stored = msgspec.json.decode(document, type=_IdentityFile)
     except msgspec.MsgspecError as error:
         raise Corrupt("BadIdentity", f"{path / IDENTITY} cannot be read: {error}") from None
+    return DeviceIdentity(
+        stored.device, stored.name, stored.installation, stored.part_power, stored.ring_seed
+    )
 
 
 def write_identity(path: Path, identity: DeviceIdentity) -> None:
-    """Mark a fresh device. Raises OSError."""
-    write_durably(path / IDENTITY, with_sum(msgspec.json.encode(identity)))
+    """Store a device's identity durably, with this release's data format. Raises OSError."""
+    write_durably(path / IDENTITY, _encode(identity))
 
 
-def mend_identity(path: Path, identity: DeviceIdentity) -> None:
-    """Have the file be whole, and with a checksum, which older releases did not write; on a full disk, another time."""
-    if (path / IDENTITY).read_bytes() != with_sum(msgspec.json.encode(identity)):
+def refresh_identity(path: Path, identity: DeviceIdentity) -> None:
+    """Rewrite the file if it has a correctable bit error or an older data format.
+
+    A full or read-only disk must still be served for reads and deletes, so a failed write is left
+    to the next start. Until then, `config.json` alone keeps older releases away from the device.
+    """
+    if (path / IDENTITY).read_bytes() != _encode(identity):
         with contextlib.suppress(OSError):
             write_identity(path, identity)
+
+
+def _encode(identity: DeviceIdentity) -> bytes:
+    stored = _IdentityFile(
+        identity.device,
+        identity.name,
+        identity.installation,
+        identity.part_power,
+        identity.seed,
+        DATA_FORMAT,
+    )
+    return with_sum(msgspec.json.encode(stored))

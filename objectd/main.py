@@ -28,7 +28,7 @@ from core.trust import Trust
 from objectd import compact
 from objectd.care import Care
 from objectd.device import Device, DeviceIdentity
-from objectd.identity import mend_identity, read_identity, write_identity
+from objectd.identity import read_identity, refresh_identity, write_identity
 from objectd.lmdbindex import LmdbError, LmdbIndex
 from objectd.note import Note, forget_notes
 from objectd.placement import Placement
@@ -97,7 +97,7 @@ def check_identity(path: Path, wanted: DeviceIdentity, known: Path) -> None:
         )
     if (found.part_power, found.seed) != (wanted.part_power, wanted.seed):
         raise Corrupt("WrongRing", f"{path} was made for a ring of another part power or seed")
-    mend_identity(path, found)
+    refresh_identity(path, found)
     if not known.exists():
         make_directory(known.parent)
         write_durably(known, msgspec.json.encode(found))
@@ -337,6 +337,7 @@ async def serve(data: Path, name: str) -> None:
     await process.until_told(asyncio.Event())
     for task in tasks:
         task.cancel()
+    await care.stop()
     await server.close(clean=True)
 
 

@@ -26,7 +26,8 @@ PORT = 7100
 class Machines:
     """`alpha`, which has the APIs, and `beta`, which joined it; each a network namespace with its own libvirtd."""
 
-    def __init__(self, root: Path) -> None:
+    def __init__(self, root: Path, *, alone: bool = False) -> None:
+        """Start alpha. With `alone`, it has default settings and beta does not join."""
         with installing.alone():
             guests.install()
             guest_image.install_tools()
@@ -35,14 +36,29 @@ class Machines:
         self.network = Network()
         self.network.start()
         self.alpha = self._machine("alpha")
-        self.alpha.up(*self._listens(0), "--name", "alpha", guests=True)
+        self._joined: list[RunningCloud] = []
+        self.alpha.up(*(() if alone else self._listens(0)), "--name", "alpha", guests=True)
         self._cloud = OpenStack(Installation(self.alpha.data))
+        if not alone:
+            self.beta = self.join("beta")
+
+    def open_to_other_nodes(self) -> None:
+        """Restart alpha on its network address, as docs/nodes.md describes."""
+        self.alpha.down()
+        self.alpha.up(*self._listens(0), guests=True)
+        self._cloud = OpenStack(Installation(self.alpha.data))
+
+    def join(self, name: str) -> RunningCloud:
+        """Add a node with one device, in a new network namespace."""
         ticket = json.loads(self.alpha.command("node", "token", "--json"))
-        self.beta = self._machine("beta")
-        self.beta.command(
-            *("node", "join", ticket["address"], "--token", ticket["token"], "--name", "beta"),
-            *(*self._listens(1), "--devices", "1", "--object-port", "0", "--api-port", "0"),
+        node = self._machine(name)
+        self._joined.append(node)
+        node.command(
+            *("node", "join", ticket["address"], "--token", ticket["token"], "--name", name),
+            *self._listens(len(self._joined)),
+            *("--devices", "1", "--object-port", "0", "--api-port", "0"),
         )
+        return node
 
     def _machine(self, name: str) -> RunningCloud:
         return RunningCloud(self.root / name, self.network.command(self.network.add_node()))
@@ -99,8 +115,9 @@ class Machines:
                 kill(int(path.parent.name))
 
     def end(self) -> None:
-        """Stop both for good."""
-        self.beta.command("down", check=False)
+        """Stop all nodes and remove their network."""
+        for node in self._joined:
+            node.command("down", check=False)
         self.alpha.end()
         self.network.stop()
 

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import contextlib
 import itertools
 import os
 import pwd
 import shutil
 import subprocess
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 
 from tests import installing
@@ -37,10 +39,22 @@ class PostgresServer:
             os.chown(self.directory, account.pw_uid, account.pw_gid)
         data = str(self.directory / "data")
         self._run("initdb", "-D", data, "-A", "trust", "--no-sync", "-U", ROLE)
-        options = f"-k {self.directory} -h '' -F -c max_connections=200"
-        log = str(self.directory / "log")
-        self._run("pg_ctl", "-D", data, "-w", "-l", log, "-o", options, "start")
+        self._start()
         self._numbers = itertools.count()
+
+    def _start(self) -> None:
+        options = f"-k {self.directory} -h '' -F -c max_connections=200"
+        data, log = str(self.directory / "data"), str(self.directory / "log")
+        self._run("pg_ctl", "-D", data, "-w", "-l", log, "-o", options, "start")
+
+    @contextlib.contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Stop the server for the duration of the block."""
+        self._run("pg_ctl", "-D", str(self.directory / "data"), "-m", "fast", "stop")
+        try:
+            yield
+        finally:
+            self._start()
 
     def _run(self, program: str, *arguments: str) -> None:
         command = [str(self._bin / program), *arguments]

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from apid.operate.nodes import standings
+from apid.operate.shared_disks import shared_disk_warning
 from apid.operate.space import full_in_s
 from apid.operate.space_log import history
 from core.duration import duration
@@ -52,6 +53,8 @@ async def of_cloud(
         ),
     ]
     found += room(full_in_s(history(installation)))
+    if warning := await env.offload(lambda: shared_disk_warning(installation)):
+        found.append(Finding("redundancy", True, warning, note=True))
     if config.cluster_listen is not None:
         found += await nodes(env, installation)
     if serves(rows, "apid"):
@@ -73,6 +76,8 @@ def process_finding(row: dict[str, Any]) -> Finding:
     name, times = row["name"], row["restarts"]
     if not row["pid"]:
         return Finding(name, True, "is about to start", note=True)
+    if row.get("waiting_for"):
+        return Finding(name, False, f"is waiting for {row['waiting_for']}")
     if row.get("starting"):
         return Finding(name, True, "is starting", note=True)
     if row.get("silent"):

@@ -139,7 +139,7 @@ class ServerJob:
         """That a host has not been heard for too long, or nothing."""
         async with self.service.database.read() as db:
             host = await hosts.named(db, row["host"] or "")
-        silent_us = self.service.now_us() - (host["seen_us"] if host else 0)
+        silent_us = hosts.heartbeat_age_us(self.service, host["seen_us"] if host else 0)
         seconds = silent_us // 1_000_000 if host else 0
         late = silent_us > SILENT_US
         return f"host {row['host']} has not reported for {seconds} s" if late else ""

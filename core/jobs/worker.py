@@ -129,11 +129,14 @@ class Worker(Generic[S]):
 
     async def run_for_ever(self) -> None:
         """Take over what an earlier process left, then work until cancelled."""
-        await self.take_over()
+        has_taken_over = False
         renewing = asyncio.create_task(self._renew_for_ever())
         try:
             while True:
                 try:
+                    if not has_taken_over:
+                        await self.take_over()
+                        has_taken_over = True
                     await self._look()
                     await self.tidy()
                 except (Unavailable, sa.exc.SQLAlchemyError) as error:

@@ -8,6 +8,7 @@ import msgspec
 
 from cli.install import install
 from cli.node import store_welcome
+from core.data_format import DATA_FORMAT
 from core.installation import Config, Installation
 from core.roster import Member
 from noded import authority, keeper, token, wire
@@ -40,6 +41,7 @@ def application(
         ("/disks/0", "/disks/1"),
         None,
         False,
+        DATA_FORMAT,
     )
 
 

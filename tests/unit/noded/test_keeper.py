@@ -12,6 +12,7 @@ import pytest
 
 from core.errors import Conflict, Corrupt, Refused
 from core.installation import Installation
+from core.node_key import node_key
 from core.real import RealEnv
 from core.roster import Member, decode_signed, encode_signed
 from core.trust import AUTHORITY_KEY, KEY, ROSTER, Trust
@@ -52,6 +53,35 @@ def test_a_machine_joins_with_its_devices_staged(alpha: Installation, tmp_path: 
     assert [one.address for one in staged] == ["tls:127.0.0.1:7201", "tls:127.0.0.1:7202"]
     assert Trust(beta.identity).admits("alpha")
     assert Trust(alpha.identity).admits("beta")
+
+
+def test_a_joining_node_receives_only_the_shared_keys(alpha: Installation, tmp_path: Path) -> None:
+    """A compute agent that ran before the cloud had other nodes left a private key in DATA/keys."""
+    (alpha.identity / KEY).rename(tmp_path / KEY)
+    node_key(alpha)
+    (tmp_path / KEY).rename(alpha.identity / KEY)
+    alpha.keys.mkdir()
+    for name in ("1", "1.backup"):
+        (alpha.keys / name).write_text("00" * 32)
+    assert (alpha.data / "keys/signing.key").exists()
+    beta = add_node(alpha, tmp_path / "beta", "beta")
+    assert [path for path in (beta.data / "keys").rglob("*") if path.is_file()] == [beta.keys / "1"]
+
+
+def test_an_interrupted_join_can_be_repeated(alpha: Installation, tmp_path: Path) -> None:
+    add_node(alpha, tmp_path / "interrupted", "beta")
+    with pytest.raises(Conflict, match="a node beta already"):
+        add_node(alpha, tmp_path / "namesake", "beta", "127.0.0.1:7300")
+    add_node(alpha, tmp_path / "beta", "beta")
+    assert [member.name for member in keeper.roster_of(alpha).members] == ["alpha", "beta"]
+    assert [device.node for device in RingStore(alpha.ring).draft().devices].count("beta") == 2
+
+
+def test_a_node_with_another_data_format_cannot_join(alpha: Installation, tmp_path: Path) -> None:
+    request = application(Installation(tmp_path / "beta"), "beta", keeper.make_token(alpha, NOW_US))
+    with pytest.raises(Refused, match="uses data format 1"):
+        keeper.admit(alpha, msgspec.structs.replace(request, data_format=1), NOW_US)
+    assert len(keeper.roster_of(alpha).members) == 1
 
 
 def test_keys_are_for_their_owner_alone(alpha: Installation, tmp_path: Path) -> None:

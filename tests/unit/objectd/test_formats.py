@@ -8,6 +8,7 @@ from pathlib import Path
 import xxhash
 
 from core import frame as framing
+from core.data_format import DATA_FORMAT
 from core.frame import Frame
 from core.link import LOST
 from objectd import record as records
@@ -71,7 +72,7 @@ def test_the_header_of_a_frame() -> None:
     assert framing.encode_header(frame).hex() == (
         "02000000" "03000000" "04030201" "0c000000" "0b000000" "0a" "05" "0000"
     )  # fmt: skip
-    assert framing.hello(bytes(32))[:5] == b"RSTK\x01"
+    assert framing.hello(bytes(32))[:5] == b"RSTK" + bytes([DATA_FORMAT])
 
 
 def test_a_page_of_a_listing() -> None:

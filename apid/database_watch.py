@@ -1,0 +1,96 @@
+"""Monitoring of the database by the API process: at start-up, and while it serves requests."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import socket
+
+import sqlalchemy as sa
+
+from computed.tables.host import host as compute_hosts
+from core import process
+from core.api.app import refusal
+from core.api.fault import Fault
+from core.api.server import ApiServer
+from core.database import AWAY, Database
+from core.env import Env
+from core.errors import Unavailable
+from core.http import Request, Response
+from core.installation import Config
+from core.outage import PROBE_INTERVAL_S
+from core.server_certificate import tls_context
+from networkd.serving import HOSTS as NETWORK_HOSTS
+
+log = logging.getLogger("ringstack.apid")
+
+PROBE_TIMEOUT_S = 5.0
+
+
+async def probe(database: Database) -> str | None:
+    """Query the database. Return the reason if it is unavailable, or None if it responds."""
+    try:
+        async with asyncio.timeout(PROBE_TIMEOUT_S), database.read() as db:
+            await db.execute(sa.select(1))
+    except TimeoutError:
+        return f"no response within {PROBE_TIMEOUT_S:.0f} s"
+    except Unavailable as error:
+        cause = getattr(error.__cause__, "orig", error.__cause__)
+        return str(cause) or type(cause).__name__
+    return None
+
+
+async def wait_for_database(
+    database: Database, config: Config, listener: socket.socket | None
+) -> None:
+    """Wait until an external database responds, however long that takes.
+
+    After a power failure, a node may start before its database server. Meanwhile the supervisor
+    keeps the storage daemons running, and API clients get 503 instead of a hanging connection.
+
+    Args:
+        database: The control plane's database.
+        config: The node's settings, for the API address and the certificate.
+        listener: The API socket inherited from the supervisor, if any. It stays open.
+    """
+    reason = await probe(database)
+    if reason is None:
+        return
+    log.error("waiting for the database: %s", reason)
+    process.report_waiting(f"the database ({reason})")
+    server = ApiServer(_respond_unavailable, tls=tls_context(config))
+    await server.listen(config.listen, config.api_port, listener=listener and listener.dup())
+    try:
+        while await probe(database) is not None:  # noqa: ASYNC110 - there is no event to wait for
+            await asyncio.sleep(PROBE_INTERVAL_S)
+    finally:
+        await server.stop()
+
+
+async def _respond_unavailable(_request: Request) -> Response:
+    return refusal(Fault(503, AWAY))
+
+
+async def record_downtime(database: Database, env: Env) -> None:
+    """Record the time before this process started as an outage.
+
+    The newest heartbeat of any host shows when an API process last worked. Raises Unavailable.
+    """
+    async with database.read() as db:
+        heartbeats = [
+            await db.scalar(sa.select(sa.func.max(table.c.seen_us)))
+            for table in (compute_hosts, NETWORK_HOSTS)
+        ]
+    if newest_us := max(heartbeat_us or 0 for heartbeat_us in heartbeats):
+        database.outages.record(newest_us, database.now_us(env.wall_us()))
+
+
+async def monitor_database(database: Database, env: Env) -> None:
+    """Probe the database until cancelled, so that `database.outages` detects silent outages."""
+    while True:
+        with contextlib.suppress(Unavailable):  # The database has logged and recorded the error.
+            async with database.read() as db:
+                await db.execute(sa.select(1))
+            database.outages.record_probe(database.now_us(env.wall_us()))
+        await asyncio.sleep(PROBE_INTERVAL_S)

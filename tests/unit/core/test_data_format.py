@@ -1,0 +1,121 @@
+"""Releases refuse data and peers with a newer format, and format changes raise the version."""
+
+from __future__ import annotations
+
+import importlib
+import json
+from pathlib import Path
+
+import msgspec
+import pytest
+import xxhash
+
+from core import frame
+from core.data_format import DATA_FORMAT
+from core.errors import Corrupt, Refused
+from core.installation import CONFIG, IDENTITY, Installation
+from core.summed import with_sum, without_sum
+from objectd.device import DeviceIdentity
+from objectd.identity import read_identity
+from objectd.main import check_identity
+from tests.unit.noded.cluster import make_keeper
+
+DEVICE = DeviceIdentity(3, "d3", "installation", 10, 7)
+
+SERVICES = ("authd", "blockd", "computed", "imaged", "meterd", "networkd", "stackd")
+VERSION_CONSTANTS = (
+    *(f"{service}.migrations:HEAD" for service in SERVICES),
+    "blockd.manifest:FORMAT",
+    "blockd.spool:MAGIC",
+    "meterd.store.block:MAGIC",
+    "meterd.store.entry:MAGIC",
+    "objectd.hints:VERSION",
+    "objectd.index:FORMAT",
+    "objectd.record:VERSION",
+    "ring.draft:FORMAT",
+    "ring.file:VERSION",
+    "volume.entry:VERSION",
+    "volume.state:VERSION",
+)
+STORED_RECORDS = (
+    "core.installation:Config",
+    "core.installation:Secrets",
+    "core.roster:Roster",
+    "objectd.state:DeviceState",
+    "proxy.store.envelope:Envelope",
+    "proxy.store.record:AccountRecord",
+    "proxy.store.record:ContainerRecord",
+    "proxy.store.record:Extent",
+    "proxy.store.record:ObjectRecord",
+    "proxy.store.record:PartMark",
+    "proxy.store.record:Summary",
+    "proxy.store.record:Versions",
+    "volume.checkpoint:Root",
+    "volume.state:Checkpoint",
+    "volume.state:Pin",
+    "volume.state:State",
+)
+# Add an entry for each new version. Never change an entry that has been published.
+FINGERPRINTS = {2: "1fdaa77267c69a81"}
+
+
+def resolve(path: str) -> object:
+    module, _, name = path.partition(":")
+    return getattr(importlib.import_module(module), name)
+
+
+def test_a_changed_stored_format_raises_the_version() -> None:
+    constants = [resolve(path) for path in VERSION_CONSTANTS]
+    fields = [resolve(path).__struct_encode_fields__ for path in STORED_RECORDS]
+    fingerprint = xxhash.xxh3_64_hexdigest(repr((constants, fields)).encode())
+    assert (max(FINGERPRINTS), FINGERPRINTS[DATA_FORMAT]) == (DATA_FORMAT, fingerprint), (
+        "A stored format has changed: raise DATA_FORMAT and add its fingerprint (docs/upgrade.md)."
+    )
+
+
+def test_an_unversioned_directory_is_marked_by_the_upgrade(tmp_path: Path) -> None:
+    installation = make_keeper(tmp_path / "cloud")
+    path = installation.data / CONFIG
+    settings = json.loads(path.read_text())
+    assert settings.pop("data_format") == DATA_FORMAT
+    path.write_text(json.dumps(settings))
+
+    installation.config()
+    assert json.loads(path.read_text()) == settings, "reading must not upgrade the directory"
+    installation.upgrade_data_format()
+    assert json.loads(path.read_text()) == settings | {"data_format": DATA_FORMAT}
+
+
+def test_a_newer_directory_is_refused_whatever_its_other_keys(tmp_path: Path) -> None:
+    document = json.dumps({"data_format": DATA_FORMAT + 1, "future": True})
+    (tmp_path / CONFIG).write_text(document)
+    with pytest.raises(Refused, match=f"has data format {DATA_FORMAT + 1}"):
+        Installation(tmp_path).upgrade_data_format()
+    assert (tmp_path / CONFIG).read_text() == document
+
+
+def test_an_opened_device_is_unreadable_for_unversioned_releases(tmp_path: Path) -> None:
+    """Those releases decode `device.json` directly as a DeviceIdentity."""
+    path = tmp_path / IDENTITY
+    path.write_bytes(msgspec.json.encode(DEVICE))
+    check_identity(tmp_path, DEVICE, tmp_path / "known")
+    assert read_identity(tmp_path) == DEVICE
+    with pytest.raises(msgspec.ValidationError, match="seed"):
+        msgspec.json.decode(path.read_bytes(), type=DeviceIdentity)
+
+
+def test_a_newer_device_is_refused_and_unchanged(tmp_path: Path) -> None:
+    path = tmp_path / IDENTITY
+    check_identity(tmp_path, DEVICE, tmp_path / "known")
+    fields = json.loads(without_sum(path.read_bytes(), IDENTITY))
+    document = with_sum(json.dumps(fields | {"data_format": DATA_FORMAT + 1}).encode())
+    path.write_bytes(document)
+    with pytest.raises(Refused, match="newer release"):
+        check_identity(tmp_path, DEVICE, tmp_path / "known")
+    assert path.read_bytes() == document
+
+
+@pytest.mark.parametrize("version", [DATA_FORMAT - 1, DATA_FORMAT + 1])
+def test_a_peer_with_another_format_is_refused(version: int) -> None:
+    with pytest.raises(Corrupt, match=f"uses data format {version}"):
+        frame.read_hello(b"RSTK" + bytes([version]) + bytes(frame.NONCE_BYTES))
