@@ -90,7 +90,8 @@ async def monitor_database(database: Database, env: Env) -> None:
     """Probe the database until cancelled, so that `database.outages` detects silent outages."""
     while True:
         with contextlib.suppress(Unavailable):  # The database has logged and recorded the error.
-            async with database.read() as db:
-                await db.execute(sa.select(1))
+            # A heartbeat needs the write lock, which can be stuck while reads still work.
+            async with database.write():
+                pass
             database.outages.record_probe(database.now_us(env.wall_us()))
         await asyncio.sleep(PROBE_INTERVAL_S)

@@ -35,8 +35,8 @@ def _data_option(
         "--data",
         type=click.Path(file_okay=False, path_type=Path),
         default=default_data,
-        show_default="$RINGSTACK_DATA, ~/.local/share/ringstack, or the installed cloud",
-        help="Data directory of the cloud, for this command only.",
+        show_default="the cloud of this user or machine",
+        help="Data directory.",
         callback=callback,
     )(command)
 

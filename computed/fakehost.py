@@ -59,7 +59,7 @@ async def serve(options: argparse.Namespace) -> None:
         loops.append(measure_for_ever(meters))
     tasks = [asyncio.create_task(one) for one in loops]
     process.report_ready({})
-    await process.until_told(asyncio.Event())
+    await process.while_running(asyncio.create_task(process.until_told(asyncio.Event())), tasks)
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
