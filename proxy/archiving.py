@@ -88,6 +88,7 @@ class ArchivingStore:
         self.move_object = store.move_object
         self.discard_objects = store.discard_objects
         self.delete_version = store.delete_version
+        self.delete_versions = store.delete_versions
         self.prune_versions = store.prune_versions
 
     async def create_container(

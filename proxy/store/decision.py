@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 from msgspec.structs import replace
 
 from core.env import Env
-from core.errors import Corrupt, NotFound, PreconditionFailed, Refused
+from core.errors import Corrupt, NotFound, PreconditionFailed, Refused, RingstackError
 from objectd import wire
-from proxy.store import envelope, lock, names, versions
+from proxy.store import envelope, lock, names, version_order, versions
 from proxy.store.blobs import Written
 from proxy.store.body import StoredBody
-from proxy.store.port import Check, Choose
+from proxy.store.port import Check, Choose, VersionDelete
 from proxy.store.record import Draft, ObjectRecord, Versions
 from proxy.store.registers import NewRecord, Stored
 from proxy.store.versions import ENABLED, NULL
@@ -39,10 +39,10 @@ def is_over(record: ObjectRecord, now_us: int) -> bool:
     return record.expired(now_us) and not lock.is_locked(record.attributes, now_us)
 
 
-def living(record: ObjectRecord | None, now_us: int) -> list[ObjectRecord]:
+def living(record: ObjectRecord | None, now_us: int, versioning: str = "") -> list[ObjectRecord]:
     """All versions that can be had, newest first. Expiry ends what a name stands for, so an older version has nothing to do with it."""
     found = versions.history(record)
-    if found and versions.is_gone(found[0]) and is_over(found[0], now_us):
+    if found and versions.is_gone(found[0], versioning) and is_over(found[0], now_us):
         return found[1:]
     return found
 
@@ -78,6 +78,15 @@ class TimeNeeded(Refused):
         super().__init__("TimeNeeded", "what time it is has to be made sure of")
 
 
+class VersioningNeeded(Refused):
+    """Signal that the caller must look up the container's versioning state and retry."""
+
+    def __init__(self, account: str, container: str) -> None:
+        super().__init__("VersioningNeeded", "the versioning state of the container is needed")
+        self.account = account
+        self.container = container
+
+
 class Succession(ABC):
     """What comes after what there is, where older versions may have to be kept.
 
@@ -91,7 +100,8 @@ class Succession(ABC):
         self._check = check
         self._now_us = env.wall_us()
         self.begun_us = self._now_us  # from when on a default retention lasts
-        self._id = NULL
+        self._nonce = b""  # the random part of a new version id
+        self.location: tuple[str, str] | None = None  # account and container
         self.versioning = ""
         self._long_bytes = versions.LONG_BYTES
         self._container: Mapping[str, str] = {}
@@ -108,8 +118,8 @@ class Succession(ABC):
     def under(self, versioning: str, container: Mapping[str, str], long_bytes: int) -> None:
         """Go by this state of the container's versioning, and by its attributes; longer records of older versions are put aside."""
         self.versioning, self._container, self._long_bytes = versioning, container, long_bytes
-        if versioning == ENABLED and not self._id:
-            self._id = self._env.random_bytes(versions.ID_BYTES)
+        if versioning == ENABLED and not self._nonce:
+            self._nonce = self._env.random_bytes(version_order.NONCE_BYTES)
 
     def _check_removal(self, version: ObjectRecord, *, bypass: bool = False) -> None:
         """Raises Refused("ObjectLocked"), TimeNeeded."""
@@ -136,8 +146,14 @@ class Succession(ABC):
         self, new: ObjectRecord, before: ObjectRecord | None, inline: bytes, *, stamp: int
     ) -> NewRecord:
         """The entry of a new version or marker, with those that are kept under it. Raises InlineBody, Refused("ObjectLocked")."""
-        version_id = self._id if self.versioning == ENABLED else NULL
-        if before is not None and versions.is_gone(before) and is_over(before, self._now_us):
+        version_id = NULL
+        if self.versioning == ENABLED:
+            version_id = version_order.new_id(new.modified_us, self._nonce)
+        if (
+            before is not None
+            and versions.is_gone(before, self.versioning)
+            and is_over(before, self._now_us)
+        ):
             expired = versions.alone(before)
             if self._may_go(expired):
                 before = versions.without(before, expired)
@@ -176,6 +192,15 @@ class Succession(ABC):
         if packed not in self.aside:
             raise LongVersion(alone)
         return versions.put_aside(before, self.aside[packed])
+
+    def _without(
+        self, history: list[ObjectRecord], removed: set[bytes], inline: bytes
+    ) -> NewRecord:
+        """Return the entry for `history` without the `removed` ids. Raises VersionAside."""
+        if NULL in removed:
+            history = version_order.flag_null_position(history)
+        kept = [version for version in history if version.version_id not in removed]
+        return self._left(kept, b"" if history[0].version_id in removed else inline)
 
     def _left(self, kept: list[ObjectRecord], inline: bytes) -> NewRecord:
         """The entry of the versions that are left, the newest with all that it has. Raises VersionAside."""
@@ -247,6 +272,7 @@ class Decision(Succession):
             draft.parts,
             borrowed,
             part_of=draft.part_of,
+            expires_in=self.location if draft.expires_s else None,
         )
         if self.versioning:
             entry = self._above(self.made, before, current.inline, stamp=body.stamp)
@@ -288,30 +314,48 @@ class Deletion(Succession):
 
 
 class Removal(Succession):
-    """The end of one version for ever; the one before it is the newest then. `deleted` is what it was."""
+    """Permanent deletion of versions of one key in a single mutation.
 
-    def __init__(
-        self, env: Env, version_id: bytes, check: Check | None = None, *, bypass: bool = False
-    ) -> None:
-        super().__init__(env, check)
-        self._version_id = version_id
-        self._bypass = bypass
-        self.deleted: ObjectRecord
+    `results` has one item per request: the deleted version, or the error that rejected it.
+    """
+
+    def __init__(self, env: Env, requests: Sequence[VersionDelete]) -> None:
+        super().__init__(env, None)
+        self._requests = requests
+        self.results: list[ObjectRecord | RingstackError] = []
 
     def __call__(self, current: Stored) -> NewRecord:
-        """What is left. Raises NotFound("NoSuchVersion"), Refused("ObjectLocked") and what `check` does."""
-        found = versions.history(stored_record(current))
-        for one in found:
-            if one.version_id == self._version_id:
-                break
-        else:
+        """Return the remaining versions. Raises NothingRemoved if every request is rejected."""
+        history = versions.history(stored_record(current))
+        remaining = {version.version_id: version for version in history}
+        self.results = []
+        for request in self._requests:
+            try:
+                self.results.append(self._remove(request, remaining))
+            except TimeNeeded:
+                raise
+            except (Refused, Corrupt) as error:
+                self.results.append(error)
+        removed = {version.version_id for version in history} - remaining.keys()
+        if not removed:
+            raise NothingRemoved
+        return self._without(history, removed, current.inline)
+
+    def _remove(self, request: VersionDelete, remaining: dict[bytes, ObjectRecord]) -> ObjectRecord:
+        version = remaining.get(request.version_id)
+        if version is None:
             raise no_version()
-        if self._check is not None:
-            self._check(one)
-        self._check_removal(one, bypass=self._bypass)
-        self.deleted = one
-        left = [other for other in found if other is not one]
-        return self._left(left, b"" if one is found[0] else current.inline)
+        if request.check is not None:
+            request.check(version)
+        self._check_removal(version, bypass=request.bypass_lock)
+        return remaining.pop(request.version_id)
+
+
+class NothingRemoved(Refused):
+    """Signal that a `Removal` rejected all its requests, so the register stays unchanged."""
+
+    def __init__(self) -> None:
+        super().__init__("NothingRemoved", "none of the versions could be deleted")
 
 
 class Pruning(Succession):
@@ -332,17 +376,18 @@ class Pruning(Succession):
             del self.deleted[0]  # else one that stays would be the object again
         if not self.deleted:
             return None
-        gone = set(map(id, self.deleted))
-        left = [one for one in found if id(one) not in gone]
-        is_newest_kept = bool(left) and left[0] is found[0]
-        return self._left(left, current.inline if is_newest_kept else b"")
+        return self._without(found, {one.version_id for one in self.deleted}, current.inline)
 
 
 class Expiry(Succession):
-    """The end of an object whose time has come. A version with an id stays, as after a deletion: only the name ends."""
+    """The end of an object whose time has come. It has the effect of a DELETE.
+
+    The caller sets `container_versioning` after `VersioningNeeded`.
+    """
 
     def __init__(self, env: Env, now_us: int) -> None:
         super().__init__(env, None)
+        self.container_versioning: str | None = None
         self._now_us = now_us
 
     def __call__(self, current: Stored) -> NewRecord | None:
@@ -352,14 +397,23 @@ class Expiry(Succession):
             return None
         if not record.expired(self._now_us) or lock.is_locked(record.attributes, self._now_us):
             raise PreconditionFailed("NotExpired", "a newer version does not expire yet")
-        if record.version_id != NULL:
+        if not versions.is_gone(record, self._versioning_of(record)):
             self.under(ENABLED, {}, sys.maxsize)  # who ends it does not know where to put it aside
             marker = Versions(NULL, marker=True)
             new = ObjectRecord(self._later_than(record), 0, "", "", {}, (), 0, versions=marker)
-            kept = replace(record, expires_s=0)
+            kept = replace(record, expires_s=0, expires_in=None)
             return self._above(new, kept, current.inline, stamp=wire.NOTHING_NEW)
         self.made = versions.ended(record, self._now_us)
         return NewRecord(envelope.NIL) if self.made is None else names.object_entry(self.made, b"")
+
+    def _versioning_of(self, record: ObjectRecord) -> str:
+        if record.version_id != NULL:
+            return ENABLED
+        if record.expires_in is None:  # an internal record, or one from an earlier release
+            return ""
+        if self.container_versioning is None:
+            raise VersioningNeeded(*record.expires_in)
+        return self.container_versioning
 
 
 def _as_told(version: ObjectRecord) -> ObjectRecord:

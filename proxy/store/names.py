@@ -41,8 +41,9 @@ _decode_raws = msgspec.msgpack.Decoder(tuple[msgspec.Raw, ...]).decode
 _ARRAY_HEAD = b"\xdd"  # of an array whose length is in the next four bytes
 
 _FIELDS = len(ObjectRecord.__struct_fields__)
-_WITHOUT_VERSIONS = bytes((0x90 + _FIELDS - 1,))  # the head of a short array
-_PLAIN = bytes((0x90 + _FIELDS - 2,))
+_WITH_VERSIONS = bytes((0x90 + _FIELDS - 1,))  # the head of a short array
+_WITHOUT_VERSIONS = bytes((0x90 + _FIELDS - 2,))
+_PLAIN = bytes((0x90 + _FIELDS - 3,))
 
 T = TypeVar("T")
 
@@ -63,9 +64,11 @@ def encode_object(record: ObjectRecord) -> bytes:
         record = msgspec.structs.replace(record, manifest=(), packed=packed)
     raw = encode(record)
     # the last fields, which few have, take no room elsewhere
-    if record.versions is not None:
+    if record.expires_in is not None:
         return raw
-    return _PLAIN + raw[1:-2] if record.part_of is None else _WITHOUT_VERSIONS + raw[1:-1]
+    if record.versions is not None:
+        return _WITH_VERSIONS + raw[1:-1]
+    return _PLAIN + raw[1:-3] if record.part_of is None else _WITHOUT_VERSIONS + raw[1:-2]
 
 
 def container_range(incarnation: bytes, space: str) -> bytes:

@@ -13,10 +13,10 @@ early, before a body is read, and decided on the confirmed record at the commit;
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequence
-from typing import Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
 from core.env import Buffer
-from core.errors import NotFound
+from core.errors import NotFound, RingstackError
 from proxy.store.record import (
     OBJECTS,
     AccountInfo,
@@ -47,6 +47,14 @@ class Deleted(NotFound):
     def __init__(self, where: ObjectName, marker: ObjectRecord) -> None:
         super().__init__("NoSuchObject", f"there is no object {where.name!r}")
         self.marker = marker
+
+
+class VersionDelete(NamedTuple):
+    """One request of `Store.delete_versions`; the fields are the arguments of `delete_version`."""
+
+    version_id: bytes
+    check: Check | None = None
+    bypass_lock: bool = False
 
 
 class Near(Protocol):
@@ -141,9 +149,9 @@ class Store(Protocol):
     ) -> VersionPage:
         """All versions of the objects of a container, markers included.
 
-        `after`: begin with the versions of `query.marker` that are older than this one, or with all of them if it is gone.
-
-        `after`: begin with the versions of `query.marker` older than this, or with all of them if it is gone.
+        The versions of a key come newest first, or oldest first with `query.reverse`.
+        `after`: resume within the key `query.marker` after this version id, which may have been
+        deleted since (see `proxy.store.version_order`).
         Raises NotFound("NoSuchContainer").
         """
         ...
@@ -265,10 +273,12 @@ class Store(Protocol):
         touch: bool = True,
         version_id: bytes | None = None,
         bypass_lock: bool = False,
+        unless_locked: bool = False,
     ) -> Found:
         """Change the metadata of an existing object or version, keeping its body. Raises NotFound, Refused("ObjectLocked").
 
-        Without `touch` it stays as old as it was.
+        Without `touch` it stays as old as it was. With `unless_locked`, a version under retention
+        or legal hold is rejected: only its lock, tags and ACL may change.
         """
         ...
 
@@ -318,6 +328,16 @@ class Store(Protocol):
         """Remove one version (b"": the null one) or marker for ever, and return it. The one before it is current then.
 
         Raises NotFound("NoSuchContainer" | "NoSuchVersion"), Refused("ObjectLocked").
+        """
+        ...
+
+    async def delete_versions(
+        self, where: ObjectName, requests: Sequence[VersionDelete]
+    ) -> Sequence[ObjectRecord | RingstackError]:
+        """Permanently delete several versions of one key in a single mutation.
+
+        Returns one item per request: the deleted version, or the error that `delete_version`
+        raises for it. Raises NotFound("NoSuchContainer").
         """
         ...
 

@@ -118,6 +118,7 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
 
     `id` is 16 bytes, or empty for the null version. A `marker` says that the object was deleted. `older`: packed as
     `proxy.store.versions` does; how many they are, and their bytes together. `aside`: the record that has the rest of this one.
+    `below_null`: the version was older than the null version that was last deleted.
     """
 
     id: bytes
@@ -126,6 +127,7 @@ class Versions(msgspec.Struct, array_like=True, frozen=True):
     older_count: int = 0
     older_size: int = 0
     aside: str = ""
+    below_null: bool = False
 
 
 class ObjectRecord(msgspec.Struct, array_like=True, frozen=True):
@@ -135,6 +137,8 @@ class ObjectRecord(msgspec.Struct, array_like=True, frozen=True):
     whose own body is `body_size` long. Body bytes are inline in the register when `manifest` is empty.
     `shared`: another record may name the same blobs, so they outlive this one. `borrowed`: so may those that it
     was composed of, until they are gone. `part_of`: the record without which this one is of no use.
+    `expires_in`: account and container of an expiring object. The expirer sees only registers, and
+    needs the container to find out whether versioning is enabled.
     """
 
     modified_us: int
@@ -153,6 +157,7 @@ class ObjectRecord(msgspec.Struct, array_like=True, frozen=True):
     )
     part_of: ObjectName | None = None
     versions: Versions | None = None  # None: the only version that there ever was, the null one
+    expires_in: tuple[str, str] | None = None
 
     @property
     def version_id(self) -> bytes:

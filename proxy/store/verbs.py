@@ -13,11 +13,11 @@ from typing import Any
 
 import msgspec
 
-from core.env import Buffer, Env
+from core.env import Buffer
 from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, Refused, RingstackError
 from core.limits import INLINE_BYTES_MAX, MANIFEST_ENTRIES_MAX
 from objectd import wire
-from proxy.store import envelope, lock, names, versions
+from proxy.store import envelope, lock, names, version_order, versions
 from proxy.store.blobs import Blobs
 from proxy.store.body import BodyWriter, StoredBody, read_extents, slice_extents
 from proxy.store.certain_time import CertainTime
@@ -30,11 +30,13 @@ from proxy.store.decision import (
     Expiry,
     InlineBody,
     LongVersion,
+    NothingRemoved,
     Pruning,
     Removal,
     Succession,
     TimeNeeded,
     VersionAside,
+    VersioningNeeded,
     existing_object,
     is_over,
     living,
@@ -43,7 +45,16 @@ from proxy.store.decision import (
     stored_record,
 )
 from proxy.store.moving import Move
-from proxy.store.port import AttributeChange, Change, Check, Choose, Deleted, Finish, Near
+from proxy.store.port import (
+    AttributeChange,
+    Change,
+    Check,
+    Choose,
+    Deleted,
+    Finish,
+    Near,
+    VersionDelete,
+)
 from proxy.store.purge import Purge
 from proxy.store.ranges import Listed, ListedRow, Ranges
 from proxy.store.reading import Readers
@@ -203,7 +214,7 @@ class ClusterStore:
             stored = await self.registers.read(_register(handle, where))
             if version_id is None:
                 return self._found(where, stored)
-            return self._found_version(where, stored, version_id)
+            return self._found_version(where, stored, version_id, _versioning(handle, where))
 
         missed = ""
         while True:
@@ -226,9 +237,11 @@ class ClusterStore:
             raise _no_object(where)
         return Found(where, record, stored.inline, stored.ballot)
 
-    def _found_version(self, where: ObjectName, stored: Stored, version_id: bytes) -> Found:
+    def _found_version(
+        self, where: ObjectName, stored: Stored, version_id: bytes, versioning: str
+    ) -> Found:
         newest = stored_record(stored)
-        for one in living(newest, self._env.wall_us()):
+        for one in living(newest, self._env.wall_us(), versioning):
             if one.version_id == version_id:
                 is_newest = newest is not None and newest.version_id == version_id
                 return Found(where, one, stored.inline if is_newest else b"", stored.ballot)
@@ -239,8 +252,9 @@ class ClusterStore:
     ) -> VersionPage:
         """See the port."""
         rows: list[VersionRow] = []
-        if after is not None and query.marker:
-            rows = await self._versions_after(ObjectName(account, container, query.marker), after)
+        if after is not None and version_order.lists_marker_key(query):
+            where = ObjectName(account, container, query.marker)
+            rows = await self._versions_of(where, after, reverse=query.reverse)
 
         async def use(handle: Handle) -> Listed[VersionSummary]:
             stage = handle.record.stage
@@ -258,7 +272,8 @@ class ClusterStore:
                 summary: VersionSummary | None = row.summary
                 if summary is None or not summary.older_count:
                     return [VersionRow(row.name, summary, is_latest=summary is not None)]
-                return await self._versions_of(ObjectName(account, container, row.name))
+                key = ObjectName(account, container, row.name)
+                return await self._versions_of(key, None, reverse=query.reverse)
 
             for found in await each(keys, work, at_once=SHARED_AT_ONCE):
                 rows += found
@@ -270,23 +285,24 @@ class ClusterStore:
             return await self.list_versions(account, container, rest)
         return VersionPage(rows[: query.limit], truncated)
 
-    async def _versions_of(self, where: ObjectName) -> list[VersionRow]:
-        """All versions of one object, newest first."""
+    async def _versions_of(
+        self, where: ObjectName, after: bytes | None, *, reverse: bool
+    ) -> list[VersionRow]:
+        """Return the listing rows of one key: all of them, or those after a version marker."""
 
         async def use(handle: Handle) -> Stored:
             return await self.registers.read(_register(handle, where), inline=False)
 
         stored = await self._containers.at_stage(where.account, where.container, use)
+        history = versions.history(stored_record(stored))
+        if after is None:
+            listed = history[::-1] if reverse else history
+        else:
+            listed = version_order.versions_after(history, after, reverse=reverse)
         return [
-            VersionRow(where.name, names.version_summary(one), is_latest=not number)
-            for number, one in enumerate(versions.history(stored_record(stored)))
+            VersionRow(where.name, names.version_summary(version), is_latest=version is history[0])
+            for version in listed
         ]
-
-    async def _versions_after(self, where: ObjectName, version_id: bytes) -> list[VersionRow]:
-        """Those older than one that a page ended with; should that be gone, all that are left: who empties a bucket page by page misses none."""
-        rows = await self._versions_of(where)
-        ids = [row.summary.version_id for row in rows if row.summary is not None]
-        return rows[ids.index(version_id) + 1 :] if version_id in ids else rows
 
     def read(self, found: Found, start: int = 0, length: int | None = None) -> AsyncIterator[bytes]:
         """See the port."""
@@ -542,6 +558,7 @@ class ClusterStore:
             versioning = _versioning(handle, where)
             if isinstance(decide, Succession):
                 decide.under(versioning, handle.record.attributes, self._long_version_bytes)
+                decide.location = where.account, where.container
                 if lock.BUCKET in handle.record.attributes:
                     decide.begun_us = await self.time.least_us()
             return await self.registers.mutate(
@@ -562,6 +579,7 @@ class ClusterStore:
         touch: bool = True,
         version_id: bytes | None = None,
         bypass_lock: bool = False,
+        unless_locked: bool = False,
     ) -> Found:
         """See the port."""
         names.check_names(where.account, where.container, where.name)
@@ -579,6 +597,8 @@ class ClusterStore:
                 rest = fetched[old.aside]
                 old = versions.whole(old, rest)
             draft = change(old)
+            if unless_locked:
+                _check_unlocked(old, now_us, certain_us)
             lock.check_whole(container, old.attributes, draft.attributes)
             lock.check_change(old.attributes, draft.attributes, now_us, bypass=bypass_lock)
             if lock.UNTIL in old.attributes and lock.kept(old.attributes) != lock.kept(
@@ -593,6 +613,7 @@ class ClusterStore:
                 content_type=draft.content_type,
                 attributes=draft.attributes,
                 expires_s=draft.expires_s,
+                expires_in=(where.account, where.container) if draft.expires_s else None,
                 etag=draft.etag or old.etag,
                 size=old.size if draft.size is None else draft.size,
                 parts=draft.parts or old.parts,
@@ -715,11 +736,25 @@ class ClusterStore:
         bypass_lock: bool = False,
     ) -> ObjectRecord:
         """See the port."""
+        [result] = await self.delete_versions(
+            where, [VersionDelete(version_id, check, bypass_lock)]
+        )
+        if isinstance(result, RingstackError):
+            raise result
+        return result
+
+    async def delete_versions(
+        self, where: ObjectName, requests: Sequence[VersionDelete]
+    ) -> Sequence[ObjectRecord | RingstackError]:
+        """Permanently delete several versions of one key; `Store` describes the result."""
         names.check_names(where.account, where.container, where.name)
-        decide = Removal(self._env, version_id, check, bypass=bypass_lock)
-        outcome = await self._succeed(where, decide)
+        decide = Removal(self._env, requests)
+        try:
+            outcome = await self._succeed(where, decide)
+        except NothingRemoved:
+            return decide.results
         self.reaper.replaced(outcome, decide.made)
-        return decide.deleted
+        return decide.results
 
     async def prune_versions(self, where: ObjectName, choose: Choose) -> Sequence[ObjectRecord]:
         """See the port."""
@@ -740,7 +775,21 @@ class ClusterStore:
                 written = await self.blobs.write(policy, register.range_id, old.inline)
                 decide.moved[old.inline] = written
                 continue
+            except VersioningNeeded as needed:
+                decide.container_versioning = await self._versioning_at(needed, register.stage)
+                continue
             return outcome, decide.made
+
+    async def _versioning_at(self, needed: VersioningNeeded, stage: int) -> str:
+        """Return a container's versioning state as of `stage` or later; "" if it was deleted."""
+        handle = self._containers.known(needed.account, needed.container)
+        # Enabling versioning raises the stage, so a record from an earlier stage may be outdated.
+        if handle is None or handle.record.stage < stage:
+            try:
+                handle = await self._containers.read(needed.account, needed.container)
+            except NotFound:
+                return ""
+        return handle.record.attributes.get(versions.ATTRIBUTE, "")
 
     # -- copies --------------------------------------------------------------------------------
 
@@ -801,7 +850,7 @@ class ClusterStore:
 
         async def share(found: Found) -> None:
             def decide(current: Stored) -> NewRecord | None:
-                whole, now = _named_alike(current, found.record, self._env)
+                whole, now = _named_alike(current, found.record)
                 if now is None:
                     raise source_changed()
                 return None if now.shared else _with(current, whole, now, shared=True)
@@ -866,7 +915,7 @@ class ClusterStore:
         """See the port."""
 
         def decide(current: Stored) -> NewRecord | None:
-            whole, now = _named_alike(current, found.record, self._env)
+            whole, now = _named_alike(current, found.record)
             if now is None or not now.borrowed:
                 return None
             return _with(current, whole, now, borrowed=False)
@@ -916,6 +965,15 @@ def _register(handle: Handle, where: ObjectName) -> Register:
     return Register(handle.range_id(where.space), where.name.encode(), handle.record.stage)
 
 
+def _check_unlocked(version: ObjectRecord, now_us: int, certain_us: int | None) -> None:
+    """Raise Refused("ObjectLocked") for a locked version, or TimeNeeded to confirm the clock."""
+    lock.check_removal(version.attributes, now_us, bypass=False)
+    if lock.UNTIL in version.attributes:
+        if certain_us is None:
+            raise TimeNeeded
+        lock.check_removal(version.attributes, certain_us, bypass=False)
+
+
 def _missed(name: str, missed: str) -> str:
     """A record aside was not there, `missed` the time before: whoever has seen what has become of its version looks for no such record."""
     if name == missed:
@@ -934,11 +992,11 @@ def _versioning(handle: Handle, where: ObjectName) -> str:
 
 
 def _named_alike(
-    current: Stored, record: ObjectRecord, env: Env
+    current: Stored, record: ObjectRecord
 ) -> tuple[ObjectRecord | None, ObjectRecord | None]:
     """The whole of what is there, and the version of it that names what `record` does, which is the newest if there is but one."""
     whole = stored_record(current)
-    for one in living(whole, env.wall_us()):
+    for one in versions.history(whole):
         if one.manifest == record.manifest:
             return whole, one
     return whole, None

@@ -41,7 +41,7 @@ def alone(record: ObjectRecord) -> ObjectRecord:
     versions = record.versions
     if versions is None or not versions.older_count:
         return record
-    return replace(record, versions=Versions(versions.id, versions.marker, aside=versions.aside))
+    return replace(record, versions=replace(versions, older=b"", older_count=0, older_size=0))
 
 
 def put_aside(record: ObjectRecord, name: str) -> ObjectRecord:
@@ -95,6 +95,7 @@ def joined(versions: Sequence[ObjectRecord]) -> ObjectRecord | None:
         len(older),
         sum(one.size for one in older),
         newest.aside,
+        newest.versions is not None and newest.versions.below_null,
     )
     return replace(newest, versions=None if told == Versions(NULL) else told)
 
@@ -115,9 +116,13 @@ def above(new: ObjectRecord, old: ObjectRecord | None, version_id: bytes) -> Obj
     return replace(new, versions=Versions(version_id, marker, older, count + 1, size + old.size))
 
 
-def is_gone(expired: ObjectRecord) -> bool:
-    """Whether there is nothing more of a version that has expired: with an id of its own it can be had by that."""
-    return expired.version_id == NULL and not expired.is_marker
+def is_gone(expired: ObjectRecord, versioning: str) -> bool:
+    """Return True if expiry removes this version for good, under the container's `versioning`.
+
+    Expiry acts like a DELETE without a version id. It removes only the null version, and only
+    while versioning is not enabled.
+    """
+    return versioning != ENABLED and expired.version_id == NULL and not expired.is_marker
 
 
 def ended(record: ObjectRecord, now_us: int) -> ObjectRecord | None:

@@ -21,7 +21,7 @@ from proxy.store.lock import (
     bucket_attribute,
     retention,
 )
-from proxy.store.port import Change, Deleted, Store
+from proxy.store.port import Change, Deleted, Store, VersionDelete
 from proxy.store.record import Draft, Found, ListQuery, ObjectRecord
 from tests.contract.test_store import A, C, OnStore, body_of, on_store, put, read, refused, where
 
@@ -377,5 +377,75 @@ def test_a_version_can_be_restored_by_several_at_once(on_store: OnStore) -> None
         for _ in range(2):
             await store.copy_object(found, K, Draft("text/plain", {}))
             assert await read(store, K) == body
+
+    on_store(work)
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("position", range(5))
+def test_a_version_marker_stays_valid_after_its_version_is_deleted(
+    on_store: OnStore, position: int, reverse: bool
+) -> None:
+    """The null version is in the middle, and its position has to survive too."""
+
+    async def work(store: Store) -> None:
+        for state in ("enabled", "enabled", "suspended", "enabled", "enabled"):
+            await enable(store, state)
+            await put(store, K, b"x")
+        ids = [row[1] for row in await told(store, reverse=reverse)]
+        assert ids[2] == b""
+        assert ids == [row[1] for row in await told(store, reverse=not reverse)][::-1]
+        await store.delete_version(K, ids[position])
+        rest = await told(store, marker=K.name, after=ids[position], reverse=reverse)
+        assert [row[1] for row in rest] == ids[position + 1 :]
+
+    on_store(work)
+
+
+def test_a_version_marker_lists_nothing_outside_the_query(on_store: OnStore) -> None:
+    """A policy may limit a caller to one prefix, so the marker's key has to match it."""
+
+    async def work(store: Store) -> None:
+        await enable(store)
+        await put(store, where("secret/a"), b"x")
+        after = (await put(store, where("secret/a"), b"y")).record.version_id
+        assert len(await told(store, marker="secret/a", after=after)) == 1
+        for bounds in ({"prefix": "open/"}, {"delimiter": "/"}, {"end_marker": "secret/a"}):
+            assert not await told(store, marker="secret/a", after=after, **bounds)
+
+    on_store(work)
+
+
+@pytest.mark.parametrize("size", SIZES)
+def test_deleting_several_versions_reports_each_result(on_store: OnStore, size: int) -> None:
+    async def work(store: Store) -> None:
+        def reject(_: ObjectRecord | None) -> None:
+            raise Refused("Rejected")
+
+        await enable(store)
+        ids = [(await put(store, K, bytes([n]) * size)).record.version_id for n in range(4)]
+        await store.update_object(K, lambda _: Draft("", {HOLD: "ON"}), version_id=ids[0])
+        requests = [VersionDelete(ids[n], reject if n == 1 else None) for n in (3, 0, 1, 2, 3)]
+        results = await store.delete_versions(K, requests)
+        assert [r.version_id if isinstance(r, ObjectRecord) else r.code for r in results] == [
+            ids[3], "ObjectLocked", "Rejected", ids[2], "NoSuchVersion",
+        ]  # fmt: skip
+        assert [row[1] for row in await told(store)] == [ids[1], ids[0]]
+        found = await store.get_object(K)
+        assert b"".join([bytes(piece) async for piece in store.read(found)]) == b"\1" * size
+
+    on_store(work)
+
+
+@pytest.mark.parametrize("mode", [COMPLIANCE, GOVERNANCE, HOLD])
+def test_a_locked_version_rejects_a_metadata_update(on_store: OnStore, mode: str) -> None:
+    async def work(store: Store) -> None:
+        await enable(store)
+        created_us = (await put(store, K, b"x")).record.modified_us
+        lock = {HOLD: "ON"} if mode == HOLD else retention(mode, created_us + 10**12)
+        await store.update_object(K, lambda _: Draft("a/b", lock), unless_locked=True)
+        update = store.update_object(K, lambda _: Draft("c/d", lock), unless_locked=True)
+        await refused(update, Refused, "ObjectLocked")
+        assert (await store.get_object(K)).record.content_type == "a/b"
 
     on_store(work)

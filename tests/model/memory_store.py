@@ -16,10 +16,11 @@ from typing import NamedTuple
 import msgspec
 
 from core.env import Buffer
-from core.errors import Conflict, NotFound, PreconditionFailed, Refused
+from core.errors import Conflict, NotFound, PreconditionFailed, Refused, RingstackError
+from proxy.store import version_order
 from proxy.store.lock import check_change, check_removal, check_whole, is_locked, with_default
 from proxy.store.names import check_names, version_summary
-from proxy.store.port import AttributeChange, Change, Check, Choose, Deleted, Finish
+from proxy.store.port import AttributeChange, Change, Check, Choose, Deleted, Finish, VersionDelete
 from proxy.store.record import (
     OBJECTS,
     PARTS,
@@ -251,21 +252,25 @@ class MemoryStore:
         mine = [w for w in self._objects if w[:2] == (account, container) and w.space == OBJECTS]
         unbounded = query._replace(limit=sys.maxsize)
         rows: list[VersionRow] = []
-        if after is not None and query.marker:
-            rows = self._rows(ObjectName(account, container, query.marker))
-            ids = [row.summary.version_id for row in rows if row.summary]
-            rows = rows[ids.index(after) + 1 :] if after in ids else rows
+        if after is not None and version_order.lists_marker_key(query):
+            rows = self._rows(ObjectName(account, container, query.marker), query, after)
         for name, is_prefix in select([w.name for w in mine], unbounded)[0]:
             if is_prefix:
                 rows.append(VersionRow(name, None))
             else:
-                rows += self._rows(ObjectName(account, container, name))
+                rows += self._rows(ObjectName(account, container, name), query)
         return VersionPage(rows[: query.limit], len(rows) > query.limit)
 
-    def _rows(self, where: ObjectName) -> list[VersionRow]:
+    def _rows(
+        self, where: ObjectName, query: ListQuery, after: bytes | None = None
+    ) -> list[VersionRow]:
+        history = [entry.record for entry in self._all(where)]
+        listed = history[::-1] if query.reverse else history
+        if after is not None:
+            listed = version_order.versions_after(history, after, reverse=query.reverse)
         return [
-            VersionRow(where.name, version_summary(entry.record), is_latest=not number)
-            for number, entry in enumerate(self._all(where))
+            VersionRow(where.name, version_summary(record), is_latest=record is history[0])
+            for record in listed
         ]
 
     def _all(self, where: ObjectName) -> list[Entry]:
@@ -318,9 +323,14 @@ class MemoryStore:
         kept: list[Entry] = []
         if state:
             kept = self._all(where)
-            if kept and is_gone(kept[0].record) and self._is_over(kept[0].record):
+            if kept and is_gone(kept[0].record, state) and self._is_over(kept[0].record):
                 del kept[0]
-            version_id = version if state == "enabled" else b""
+            if kept and record.modified_us <= kept[0].record.modified_us:
+                record = msgspec.structs.replace(record, modified_us=kept[0].record.modified_us + 1)
+            nonce = version[-version_order.NONCE_BYTES :]
+            version_id = (
+                version_order.new_id(record.modified_us, nonce) if state == "enabled" else b""
+            )
             if not version_id:
                 for entry in kept:
                     if not entry.record.version_id:
@@ -470,10 +480,13 @@ class MemoryStore:
         touch: bool = True,
         version_id: bytes | None = None,
         bypass_lock: bool = False,
+        unless_locked: bool = False,
     ) -> Found:
         entry = self._require(where, version_id)
         draft, old = change(entry.record), entry.record
         container = self._containers[where.account, where.container].attributes
+        if unless_locked:
+            check_removal(old.attributes, self._clock(), bypass=False)
         check_whole(container, old.attributes, draft.attributes)
         check_change(old.attributes, draft.attributes, self._clock(), bypass=bypass_lock)
         draft = draft._replace(
@@ -537,8 +550,30 @@ class MemoryStore:
         if check is not None:
             check(entry.record)
         check_removal(entry.record.attributes, self._clock(), bypass=bypass_lock)
-        self._keep(where, [one for one in self._all(where) if one is not entry])
+        self._remove(where, {version_id})
         return entry.record
+
+    def _remove(self, where: ObjectName, ids: set[bytes]) -> None:
+        entries = self._all(where)
+        records = [entry.record for entry in entries]
+        if b"" in ids:
+            records = version_order.flag_null_position(records)
+        pairs = zip(entries, records, strict=True)
+        self._keep(where, [e._replace(record=r) for e, r in pairs if r.version_id not in ids])
+
+    async def delete_versions(
+        self, where: ObjectName, requests: Sequence[VersionDelete]
+    ) -> Sequence[ObjectRecord | RingstackError]:
+        self._current(where)
+        results: list[ObjectRecord | RingstackError] = []
+        for version_id, check, bypass in requests:
+            try:
+                results.append(
+                    await self.delete_version(where, version_id, check=check, bypass_lock=bypass)
+                )
+            except Refused as error:
+                results.append(error)
+        return results
 
     async def prune_versions(self, where: ObjectName, choose: Choose) -> Sequence[ObjectRecord]:
         self._current(where)
@@ -552,5 +587,5 @@ class MemoryStore:
         ]
         if gone and gone[0] is entries[0] and len(gone) < len(entries):
             del gone[0]
-        self._keep(where, [entry for entry in entries if not any(entry is one for one in gone)])
+        self._remove(where, {entry.record.version_id for entry in gone})
         return [entry.record for entry in gone]

@@ -9,7 +9,8 @@ import pytest
 from core.errors import NotFound
 from objectd import wire
 from proxy import expirer
-from proxy.store.record import Draft, ListQuery
+from proxy.store.containers import account_range_id
+from proxy.store.record import Draft, ListQuery, ObjectName
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, pieces, where
 
 
@@ -87,6 +88,34 @@ def test_a_version_outlives_the_time_of_its_name(size: int) -> None:
     on_cloud(work)
 
 
+@pytest.mark.parametrize("size", [1, 20_000])
+@pytest.mark.parametrize("set_by", ["put", "post"])
+@pytest.mark.parametrize("overwritten", [False, True])
+def test_expiry_keeps_the_null_version_while_versioning_is_enabled(
+    size: int, set_by: str, overwritten: bool
+) -> None:
+    """The object predates versioning; its expiry may have been set before or afterwards."""
+
+    async def work(cloud: Cloud) -> None:
+        await put(cloud, "o", bytes(size), lives_s=10 if set_by == "put" else 0)
+        await cloud.store.update_container(A, C, {"versioning": "enabled"})
+        if set_by == "post":
+            draft = Draft("a/b", {}, now_s(cloud) + 10)
+            await cloud.store.update_object(where("o"), lambda _: draft)
+        await asyncio.sleep(11)
+        await cloud.store.get_object(where("o"), version_id=b"")
+        if overwritten:
+            await put(cloud, "o", b"new", lives_s=0)
+        assert await expire(cloud) == (0 if overwritten else 1)
+        await asyncio.sleep(60)
+        found = await cloud.store.get_object(where("o"), version_id=b"")
+        assert b"".join([bytes(piece) async for piece in cloud.store.read(found)]) == bytes(size)
+        rows = (await cloud.store.list_versions(A, C, ListQuery())).rows
+        assert [row.summary.marker for row in rows if row.summary] == [not overwritten, False]
+
+    on_cloud(work)
+
+
 def test_a_new_version_is_never_deleted_for_the_old_one() -> None:
     """A device that missed the new version still has the old expiry; a majority decides."""
 
@@ -134,16 +163,24 @@ def test_names_that_cannot_be_decided_hold_up_no_others() -> None:
         assert links is not None
         gone = {0, 1}
         by_state: dict[bool, str] = {}
+        # Expiry reads the container's versioning state, so the account has to stay available.
+        account = next(
+            name
+            for name in (f"a{number}" for number in range(40))
+            if not gone <= {t.device for t in links.index_replicas(account_range_id(name)).targets}
+        )
         for number in range(40):
             name = f"c{number}"
-            await cloud.store.create_container(A, name, policy=None, change={})
-            handle = await cloud.store._containers.read(A, name)
+            await cloud.store.create_container(account, name, policy=None, change={})
+            handle = await cloud.store._containers.read(account, name)
             places = links.index_replicas(handle.range_id("objects")).targets
             by_state.setdefault(len(gone & {one.device for one in places}) < 2, name)
         for lives_s, name in ((10, by_state[False]), (11, by_state[True])):
             expires_s = links.env.wall_us() // 1_000_000 + lives_s
             draft = Draft("a/b", {}, expires_s)
-            await cloud.store.put_object(where("o", name), pieces(b"x"), lambda _, d=draft: d)
+            await cloud.store.put_object(
+                ObjectName(account, name, "o"), pieces(b"x"), lambda _, d=draft: d
+            )
         for number in gone:
             cloud.kill(number)
         await asyncio.sleep(12)
