@@ -43,7 +43,7 @@ class TrustedProxies:
             for name in (b"x-forwarded-proto", b"x-forwarded-host")
         )
         if scheme.lower() in SCHEMES:
-            request.scheme = scheme.lower()
+            request.scheme, request.tls_version = scheme.lower(), ""
         if host:
             headers[b"host"] = host.encode("latin-1", "replace")
         request.peer = (

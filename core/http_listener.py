@@ -128,7 +128,8 @@ class Connection(asyncio.Protocol, ABC):
     def _introduce(self, request: Request) -> None:
         """Tell a request who sent it, and how."""
         request.peer = self._peer
-        request.scheme = "http" if self._tls is None else "https"
+        if self._tls is not None:
+            request.scheme, request.tls_version = "https", self._tls.version
         self._server.proxies.apply(request)
 
     def _handler(self) -> Handler:

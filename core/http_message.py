@@ -129,6 +129,7 @@ class Request:
 
     `headers` maps lower-case names to values as bytes; repeated headers are joined with `, `.
     `peer` is the client's address and `scheme` how it came: "http" or "https".
+    `tls_version` is "1.2" or "1.3" if the client's TLS connection ends here, otherwise empty.
     `context` is filled on the way in (request id, identity, timings) and never from headers.
     """
 
@@ -142,6 +143,7 @@ class Request:
         "peer",
         "query",
         "scheme",
+        "tls_version",
         "version",
     )
 
@@ -155,6 +157,7 @@ class Request:
         self.keep_alive = True
         self.peer = ""
         self.scheme = "http"
+        self.tls_version = ""
         self.context: dict[str, Any] = {}
 
     @property

@@ -36,6 +36,11 @@ class TlsTransport(asyncio.Transport):
         self._ready = False
         self.ended = False  # the client has said that it sends no more
 
+    @property
+    def version(self) -> str:
+        """The negotiated protocol version, such as "1.3"; empty during the handshake."""
+        return (self._tls.version() or "").removeprefix("TLSv")
+
     def receive(self, data: bytes) -> bytes:
         """What the client says with bytes from the socket; empty while it shakes hands. Raises ssl.SSLError, with its reason sent."""
         pieces: list[bytes] = []

@@ -124,6 +124,24 @@ def test_a_certificate_is_replaced_while_it_serves(files, tmp_path):
     run(work())
 
 
+def test_a_request_has_the_tls_version_of_its_client(files):
+    async def version(request):
+        return Response(200, body=request.tls_version.encode())
+
+    async def work():
+        async with serving(files, handler=version, proxies=("127.0.0.1",)) as port:
+            client = believing(files)
+            secure = {"tls": client, "name": "127.0.0.1"}
+            assert (await ask(port, get(), **secure))[2] == b"1.3"
+            client.maximum_version = ssl.TLSVersion.TLSv1_2
+            assert (await ask(port, get(), **secure))[2] == b"1.2"
+            assert (await ask(port, get()))[2] == b""
+            forwarded = get().replace(b"\r\n", b"\r\nX-Forwarded-Proto: https\r\n", 1)
+            assert (await ask(port, forwarded, **secure))[2] == b""
+
+    run(work())
+
+
 def test_strangers_are_led_to_https(files):
     async def work():
         async with serving(files) as port:
