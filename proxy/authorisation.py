@@ -8,7 +8,7 @@ read first only where it can change the answer.
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 from typing import NamedTuple
 
@@ -20,16 +20,18 @@ from proxy.access.condition import UNKNOWN
 from proxy.access.decision import Question, Verdict, decide, needs_object
 from proxy.access.public_block import block_of
 from proxy.accounts import Accounts
+from proxy.archive import ARCHIVE, STACK, archive_of, prefix_of
 from proxy.directory import Place
 from proxy.identity import Identity
+from proxy.snapshot import Snapshot
 from proxy.store.port import Check, Store
-from proxy.store.record import ObjectName, ObjectRecord
+from proxy.store.record import UPLOADS, ObjectName, ObjectRecord
 
 SECOND_US = 1_000_000
 Context = Mapping[str, Sequence[str]]
 
 # attributes of containers in which even their own people may not do everything
-BINDING = frozenset({policy.ATTRIBUTE, ownership.FOREIGN_ATTRIBUTE})
+BINDING = frozenset({policy.ATTRIBUTE, ownership.FOREIGN_ATTRIBUTE, ARCHIVE})
 # what a container's own lists give, an older version never
 LISTING_UNKNOWN = {"s3:prefix": (UNKNOWN,), "s3:delimiter": (UNKNOWN,), "s3:max-keys": (UNKNOWN,)}
 LIST_READS = frozenset({"s3:GetObject", "s3:ListBucket"})
@@ -46,34 +48,45 @@ class Asker(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """What was asked of the rules of a container, and what they said. `is_absent`: the object was looked for, and there is none.
+    """An authorization result, with the inputs needed to repeat the decision on another record.
 
-    `allowed` is the whole answer: it counts the container's own lists as well.
+    `allowed` is the overall result. `by_fallback`: a Swift ACL allows the request unless the
+    `verdict` is an explicit deny. `depends_on_object`: another record could change the verdict.
     """
 
     allowed: bool
     question: Question
     verdict: Verdict
     attributes: Mapping[str, str]
-    is_absent: bool = False
+    by_fallback: bool = False
+    depends_on_object: bool = False
 
-    def at_commit(self, check: Check | None, refuse: Callable[[], Refused]) -> Check | None:
-        """The condition of a change: `check`, and that a stranger may still make it when it takes effect.
+    def allows(self, record: ObjectRecord | None) -> bool:
+        """Return True if the request is allowed on `record` (None: the object does not exist)."""
+        object_ = None if record is None else record.attributes
+        verdict = decide(self.question, self.attributes, object_)
+        return verdict.allowed or (self.by_fallback and not verdict.final)
 
-        Another's object may have appeared since he was let pass; then what `refuse` makes is raised.
-        """
-        question, attributes = self.question, self.attributes
-        if question.own or not self.verdict.allowed:
-            return check
 
-        def both(record: ObjectRecord | None) -> None:
-            object_ = None if record is None else record.attributes
-            if not decide(question, attributes, object_).allowed:
-                raise refuse()
-            if check is not None:
-                check(record)
+def with_reauthorization(
+    answers: Iterable[Answer | None], check: Check | None, refuse: Callable[[], Refused]
+) -> Check | None:
+    """Return a commit condition that repeats the object-dependent `answers`, then runs `check`.
 
-        return both
+    The object can change between authorization and commit. The condition raises `refuse()` if
+    the request is not allowed on the record that the commit replaces.
+    """
+    pending = [answer for answer in answers if answer is not None and answer.depends_on_object]
+    if not pending:
+        return check
+
+    def reauthorize(record: ObjectRecord | None) -> None:
+        if not all(answer.allows(record) for answer in pending):
+            raise refuse()
+        if check is not None:
+            check(record)
+
+    return reauthorize
 
 
 def is_bound(attributes: Mapping[str, str]) -> bool:
@@ -93,33 +106,59 @@ def is_own(identity: Identity, account: str, action: str) -> bool:
     )
 
 
-async def ask(
-    store: Store,
-    asker: Asker,
-    action: str,
-    place: Place,
-    container: str,
-    key: str = "",
-    version_id: bytes | None = None,
-) -> Answer:
-    """Ask the rules of a container. Raises Unavailable."""
-    attributes = place.attributes
+async def ask(store: Store, asker: Asker, action: str, place: Place, target: Snapshot) -> Answer:
+    """Authorize `action` on `target`, which is the container itself if it has no object name.
+
+    The target is read only if its record can change the result. A caller that serves the object
+    must use the same snapshot. A caller that changes it must use `with_reauthorization`.
+    Raises Unavailable.
+    """
+    attributes, container, key = place.attributes, target.where.container, _key_of(target.where)
     question = Question(asker.identity.principal, action, place.account, container, key)
     if has_policy(asker.identity, attributes):
         question = await _told(question, asker)
-    object_: Mapping[str, str] | None = None
-    is_absent = False
-    if key and needs_object(question, attributes):
-        object_ = await _attributes(store, ObjectName(place.account, container, key), version_id)
-        is_absent = object_ is None
-    verdict = decide(question, attributes, object_)
+    depends_on_object = bool(key) and needs_object(question, attributes)
+    verdict = decide(question, attributes, await target.attributes() if depends_on_object else None)
     allowed = verdict.allowed or (
         not verdict.final and await _by_container_acl(asker, action, place)
     )
+    if allowed and action == "s3:DeleteObject" and ARCHIVE in attributes:
+        denial = await _archive_denial(store, asker, question, attributes)
+        if denial is not None:
+            allowed, verdict = False, denial
     by_list = allowed and not verdict.allowed
     reason = "the container's own list lets the caller in" if by_list else verdict.reason
     note(f"{action} on {container}/{key} is {'allowed' if allowed else 'denied'}: {reason}")
-    return Answer(allowed, question, verdict, attributes, is_absent)
+    return Answer(allowed, question, verdict, attributes, by_list, depends_on_object)
+
+
+def _key_of(where: ObjectName) -> str:
+    # The name of an upload record is the key, NUL and the upload id.
+    return where.name.rpartition("\0")[0] if where.space == UPLOADS else where.name
+
+
+async def _archive_denial(
+    store: Store, asker: Asker, question: Question, attributes: Mapping[str, str]
+) -> Verdict | None:
+    """Return the verdict of an X-Versions-Location archive whose policy denies this deletion.
+
+    In that mode a DELETE also deletes the newest archived copy. The caller needs no grant on the
+    archive, but an explicit deny applies.
+    """
+    archive = archive_of(attributes)
+    if archive is None or archive.mode != STACK:
+        return None
+    try:
+        settings = await store.container_attributes(question.owner, archive.container)
+    except NotFound:
+        return None
+    if policy.ATTRIBUTE not in settings:
+        return None
+    on_archive = question._replace(bucket=archive.container, key=prefix_of(question.key))
+    verdict = decide(await _told(on_archive, asker), settings)
+    if not verdict.final:
+        return None
+    return verdict._replace(reason=f"in the archive {archive.container}, {verdict.reason}")
 
 
 async def _told(question: Question, asker: Asker) -> Question:
@@ -153,7 +192,13 @@ async def groups_in(
 
 
 def context_of(
-    now_us: int, peer: str, *, is_secure: bool, referer: str | None, user_agent: str | None
+    now_us: int,
+    peer: str,
+    *,
+    is_secure: bool,
+    tls_version: str,
+    referer: str | None,
+    user_agent: str | None,
 ) -> dict[str, tuple[str, ...]]:
     """What conditions may ask of any request, by their keys in lower case."""
     found: dict[str, tuple[str, ...]] = {
@@ -161,6 +206,8 @@ def context_of(
         "aws:epochtime": (str(now_us // SECOND_US),),
         "aws:securetransport": ("true" if is_secure else "false",),
     }
+    if is_secure:  # Behind a TLS-terminating proxy the client's version is not known.
+        found["s3:tlsversion"] = (tls_version or UNKNOWN,)
     if _is_address(peer):
         found["aws:sourceip"] = (peer,)
     if referer is not None:
@@ -194,13 +241,26 @@ async def _by_container_acl(asker: Asker, action: str, place: Place) -> bool:
     )
 
 
-async def _attributes(
-    store: Store, where: ObjectName, version_id: bytes | None
-) -> Mapping[str, str] | None:
-    try:
-        return (await store.get_object(where, version_id=version_id)).record.attributes
-    except NotFound:
-        return None
+def write_context(
+    headers: Mapping[bytes, bytes], *, creates_object: bool | None
+) -> dict[str, tuple[str, ...]]:
+    """Return the condition values that enforce conditional writes, by lower-case key.
+
+    `headers` must be empty if the operation ignores If-Match and If-None-Match. `creates_object`
+    is False for the steps of a multipart upload before its completion, and None for a deletion.
+    Reference: Amazon S3 User Guide, "Enforce conditional writes on Amazon S3 buckets".
+    """
+    values: dict[str, tuple[str, ...]] = {}
+    if b"if-match" in headers:
+        etag = headers[b"if-match"].decode("latin-1").strip().strip('"')
+        values["s3:if-match"] = (etag, f'"{etag}"')
+    if creates_object is None:
+        return values
+    # An entity tag in If-None-Match does not prevent an overwrite, so only "*" counts.
+    if headers.get(b"if-none-match", b"").strip() == b"*":
+        values["s3:if-none-match"] = ("*",)
+    values["s3:objectcreationoperation"] = ("true" if creates_object else "false",)
+    return values
 
 
 def _is_address(text: str) -> bool:

@@ -22,6 +22,7 @@ import msgspec
 
 from core.errors import Conflict, Corrupt, NotFound
 from core.limits import LISTING_LIMIT_MAX
+from proxy.snapshot import Snapshot
 from proxy.store.port import Store
 from proxy.store.record import Found, ListQuery, ObjectName
 
@@ -40,9 +41,20 @@ MD5_CHARS = 32
 class Permit(Protocol):
     """The caller's rights."""
 
-    def __call__(self, where: ObjectName, version_id: bytes | None = None, /) -> Awaitable[None]:
-        """Raise to refuse reading an object, or a version that is no longer the newest; or listing its container when it has no name."""
+    def __call__(self, target: Snapshot, /) -> Awaitable[None]:
+        """Raise unless the caller may read `target`, or list its container if it has no name."""
         ...
+
+
+async def read_permitted(store: Store, where: ObjectName, permit: Permit | None) -> Found:
+    """Return the current version of an object, after `permit` has authorized that same record.
+
+    Raises NotFound and the errors of `permit`.
+    """
+    snapshot = Snapshot(store, where)
+    if permit is not None:
+        await permit(snapshot)
+    return await snapshot.read()
 
 
 class Segment(msgspec.Struct, omit_defaults=True):
@@ -223,23 +235,23 @@ class LargeObject:
             return _bytes(piece.data[piece.start : piece.start + piece.length])
         if self._depth >= DEPTH_MAX:
             raise Conflict("TooDeep", f"large objects are nested more than {DEPTH_MAX} deep")
+        current = Snapshot(self._store, piece.where)
         if self._permit is not None:
-            await self._permit(piece.where)
-        stream = await self._open_version(piece, piece.where, None)
+            await self._permit(current)
+        stream = await self._open_version(piece, current)
         if stream is None and piece.version_id is not None:
-            stream = await self._open_version(piece, piece.where, piece.version_id)
+            pinned = Snapshot(self._store, piece.where, piece.version_id)
+            stream = await self._open_version(piece, pinned)
             if stream is not None and self._permit is not None:
-                await self._permit(piece.where, piece.version_id)
+                await self._permit(pinned)
         if stream is None:
             raise changed(piece.where)
         return stream
 
-    async def _open_version(
-        self, piece: Piece, where: ObjectName, version_id: bytes | None
-    ) -> AsyncIterator[bytes] | None:
+    async def _open_version(self, piece: Piece, segment: Snapshot) -> AsyncIterator[bytes] | None:
         """The stream of a piece, None when this version of its segment is not there or not what it was."""
         try:
-            found = await self._store.get_object(where, version_id=version_id)
+            found = await segment.read()
             inner = await open_large(self._store, found, permit=self._permit, depth=self._depth + 1)
             if inner is not None:
                 await inner.prepare(piece.start)
@@ -269,7 +281,7 @@ class DynamicObject(LargeObject):
         """Learn size and etag from the listing; raises NotFound("NoSuchContainer"), Conflict."""
         account, container, _, _ = self._segments
         if self._permit is not None:
-            await self._permit(self._segments)
+            await self._permit(Snapshot(self._store, self._segments))
         pieces: list[Piece] = []
         digests: list[str] = []
         marker = ""
@@ -297,7 +309,7 @@ class DynamicObject(LargeObject):
     async def _beyond(self, link: ObjectName) -> tuple[int, str]:
         """Size and etag of what a link among the segments leads to: a listing shows the link's own. Raises Conflict."""
         try:
-            found = await self._store.get_object(link)
+            found = await read_permitted(self._store, link, self._permit)
             inner = await open_large(self._store, found, permit=self._permit, depth=self._depth + 1)
         except NotFound:
             raise changed(link) from None
@@ -372,9 +384,7 @@ async def follow(store: Store, found: Found, *, permit: Permit | None = None) ->
         container, _, name = target.partition("/")
         account = attributes.get(LINK_ACCOUNT) or found.where.account
         where = ObjectName(account, container, name)
-        if permit is not None:
-            await permit(where)
-        found = await store.get_object(where)
+        found = await read_permitted(store, where, permit)
         check_pin(attributes.get(LINK_ETAG), found)
     if LINK in found.record.attributes:
         raise Conflict(

@@ -147,6 +147,7 @@ class Asked(NamedTuple):
         """Who may assume a role, as it was given, and who that is now. Raises as `policy` does."""
         text = self._document(name, TRUST_CHARS_MAX)
         _read(policy.parse_trust, text)
+        _read(policy.check_trust_keys, policy.parse_trust(text))
         named = policy.named_in(text)
         ids = await principals.ids_of(self.db, named)
         _read(partial(policy.check_known, named), ids)

@@ -91,11 +91,12 @@ async def _verify(
 
 
 def _context(request: Request, origin: Origin, now_us: int) -> Mapping[str, Sequence[str]]:
-    agent = request.header("user-agent")
+    agent, referer = request.header("user-agent"), request.header("referer")
     return {
         "aws:epochtime": (str(now_us // 1_000_000),),
         "aws:currenttime": (str(now_us // 1_000_000),),
         "aws:securetransport": ("true" if origin.scheme == "https" else "false",),
         "aws:sourceip": (origin.peer,) if origin.peer else (),
+        "aws:referer": (referer,) if referer else (),
         "aws:useragent": (agent,) if agent else (),
     }

@@ -30,6 +30,7 @@ KEYS = frozenset(
         "s3:x-amz-grant-write", "s3:x-amz-grant-write-acp", "s3:x-amz-metadata-directive", "s3:x-amz-server-side-encryption",
         "s3:x-amz-server-side-encryption-aws-kms-key-id", "s3:x-amz-server-side-encryption-customer-algorithm",
         "s3:x-amz-storage-class", "sts:externalid", "sts:rolesessionname",
+        "s3:if-match", "s3:if-none-match", "s3:objectcreationoperation",
     }
 )  # fmt: skip
 OBJECT_TAG = "s3:existingobjecttag/"

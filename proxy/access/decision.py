@@ -207,9 +207,21 @@ def _by_owner_or_grant(
             return _Finding(Verdict(True, "the bucket is of the caller's account"), settled)
         if allowing is not None:
             return _Finding(Verdict(True, f"{allowing} of the policy allows it"), settled)
+    if action in OF_UPLOADER:
+        return _by_initiator(question, object_)
     if not ownership.has_acls(bucket):
         return _Finding(Verdict(False, "no statement of the policy allows it"))
     return _by_grant(question, bucket, object_)
+
+
+def _by_initiator(question: Question, upload: Mapping[str, str] | None) -> _Finding:
+    """Let the initiator list and abort an upload (S3 User Guide, "Multipart upload permissions")."""
+    account = question.principal.account
+    if not account or not question.by_role:
+        return _Finding(Verdict(False, "no statement of the policy allows it"))
+    if upload is not None and ownership.initiator_of(question.owner, upload) == account:
+        return _Finding(Verdict(True, "the caller's account started the upload"), settled=False)
+    return _Finding(Verdict(False, "the caller's account did not start the upload"), settled=False)
 
 
 def _by_grant(
@@ -223,7 +235,7 @@ def _by_grant(
         and bool(principal.account)
         and ownership.owner_of(bucket, question.owner, object_) == principal.account
     )
-    if holds and (action in acl.OF_OBJECT or action in OF_UPLOADER):
+    if holds and action in OF_OBJECT_OWNER:
         return _Finding(Verdict(True, "the object is of the caller's account"), settled=False)
     ignore_public = block_of(bucket).ignore_acls
     if action in acl.OF_OBJECT:
@@ -232,7 +244,7 @@ def _by_grant(
         hopeless = principal.anonymous and ignore_public
         return _granted(grant, "object", settled=hopeless)
     if action not in acl.OF_BUCKET:
-        return _granted(None, "bucket", settled=action not in OF_UPLOADER)
+        return _granted(None, "bucket", settled=action not in OF_OBJECT_OWNER)
     grants = acl.decoded(bucket.get(acl.ATTRIBUTE, ""))
     grant = _grant(question, grants, acl.OF_BUCKET[action], ignore_public=ignore_public)
     if grant is None or ACTIONS[action] != OBJECT:

@@ -11,6 +11,7 @@ from proxy.access.principal import Principal
 
 ATTRIBUTE = "s3:ownership"
 OWNER_ATTRIBUTE = "s3:owner"  # of objects: the account that has it, when that is not the bucket's
+INITIATOR_ATTRIBUTE = "s3:upload-initiator"  # of multipart uploads: the account that started it
 FOREIGN_ATTRIBUTE = (
     "s3:foreign-writes"  # of buckets: set for good once another account may have written into it
 )
@@ -34,6 +35,14 @@ def has_acls(bucket: Mapping[str, str]) -> bool:
 def owner_of(bucket: Mapping[str, str], owner: str, object_: Mapping[str, str]) -> str:
     """The account that an object belongs to, `owner` being the bucket's."""
     return object_.get(OWNER_ATTRIBUTE, owner) if has_acls(bucket) else owner
+
+
+def initiator_of(owner: str, upload: Mapping[str, str]) -> str:
+    """Return the account that started a multipart upload in a bucket of the account `owner`.
+
+    Anonymous uploads and those from earlier releases name no initiator; their owner is returned.
+    """
+    return upload.get(INITIATOR_ATTRIBUTE) or upload.get(OWNER_ATTRIBUTE, owner)
 
 
 def owner_of_new(

@@ -267,7 +267,7 @@ def _statement(given: Any, number: int, subject: _Subject, *, variables: bool) -
         _resource(one, subject, variables=variables) for one in _texts(resources, "Resource")
     )
     kinds = {BUCKET, OBJECT} if but_resources and subject.bucket else _kinds(patterns, subject)
-    return Statement(
+    statement = Statement(
         f'statement {number} ("{name}")' if name else f"statement {number}",
         effect == "Allow",
         _principals(principals, subject.people),
@@ -277,6 +277,8 @@ def _statement(given: Any, number: int, subject: _Subject, *, variables: bool) -
         but_resources,
         _conditions(given.get("Condition", {}), variables=variables),
     )
+    uses_tags = any(key.startswith(condition.OBJECT_TAG) for key in statement.condition_keys())
+    return statement._replace(uses_object_tags=uses_tags)
 
 
 def _one_of(given: Mapping[str, Any], name: str, implied: str | None = None) -> tuple[Any, bool]:
@@ -452,6 +454,27 @@ def _scalar(value: Any, key: str) -> str:
     if isinstance(value, str | int | float):
         return str(value)
     raise malformed(f"Invalid value of {_shown(key)}")
+
+
+def check_bucket_keys(policy: Policy) -> None:
+    """Reject the condition keys that no request to an existing bucket has a value for.
+
+    This runs on submission only, so stored policies stay readable.
+    Raises Refused("MalformedPolicy").
+    """
+    _reject_keys(policy, ("sts:", "s3:locationconstraint"))
+
+
+def check_trust_keys(policy: Policy) -> None:
+    """Reject the condition keys that AssumeRole has no value for; see `check_bucket_keys`."""
+    _reject_keys(policy, ("s3:",))
+
+
+def _reject_keys(policy: Policy, prefixes: tuple[str, ...]) -> None:
+    for statement in policy.statements:
+        for key in statement.condition_keys():
+            if key.startswith(prefixes):
+                raise malformed(f"Policy has an invalid condition key: {_shown(key)}")
 
 
 def check_cost(policy: Policy) -> None:

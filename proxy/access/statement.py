@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterator
 from typing import NamedTuple
 
-from proxy.access import condition
 from proxy.access.condition import Condition, all_of, any_of, opposite
 from proxy.access.pattern import Context, Template, matches
 from proxy.access.principal import Principal, canonical_id, project_of
@@ -81,6 +81,7 @@ class Statement(NamedTuple):
     resources: tuple[Template, ...]  # below `arn:aws:s3:::`
     but_resources: bool
     conditions: tuple[Condition, ...]
+    uses_object_tags: bool = False  # derived from `condition_keys` when the policy is parsed
 
     def covers(self, action: str, resource: str, context: Context) -> bool | None:
         """Whether it is about this action on a bucket or on `bucket/key`, under these circumstances; None when nobody can say."""
@@ -102,6 +103,14 @@ class Statement(NamedTuple):
 
     def reads_tags(self, action: str) -> bool:
         """Whether it needs to know the object's tags for this action."""
-        return action in self.actions and any(
-            one.key.startswith(condition.OBJECT_TAG) for one in self.conditions
-        )
+        return action in self.actions and self.uses_object_tags
+
+    def condition_keys(self) -> Iterator[str]:
+        """Yield the lower-case keys that the statement uses, in conditions or as variables."""
+        values: list[object] = [*self.resources]
+        for entry in self.conditions:
+            yield entry.key
+            values += entry.values
+        for value in values:
+            if isinstance(value, Template):
+                yield from (variable.key for variable in value.variables)

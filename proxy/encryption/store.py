@@ -107,6 +107,7 @@ class EncryptedStore:
         self.discard_objects = store.discard_objects
         self.delete_object = store.delete_object
         self.delete_version = store.delete_version
+        self.delete_versions = store.delete_versions
         self.list_versions = store.list_versions
         self.prune_versions = store.prune_versions
         self.policies = store.policies
@@ -209,6 +210,14 @@ class EncryptedStore:
         sealed = seal_of(found.record.attributes)
         if sealed is not None:
             await self._data_key(found.where, sealed, self._asked.read_key)
+
+    async def has_key_of(self, upload: Found) -> bool:
+        """Return True if this request writes with the customer key of an SSE-C upload."""
+        sealed, method = seal_of(upload.record.attributes), self._asked.method
+        if sealed is None or method is None:
+            return False
+        secret = await self._secret(upload.where, sealed)
+        return seal.unwrap(method.customer_key, secret, _own(upload.where)) is not None
 
     # -- reading -------------------------------------------------------------------------------
 
@@ -451,6 +460,7 @@ class EncryptedStore:
         touch: bool = True,
         version_id: bytes | None = None,
         bypass_lock: bool = False,
+        unless_locked: bool = False,
     ) -> Found:
         """See the port: whatever changes, the seal stays."""
 
@@ -462,17 +472,28 @@ class EncryptedStore:
             return draft._replace(attributes={**draft.attributes, seal.ATTRIBUTE: sealed})
 
         found = await self._store.update_object(
-            where, keep, touch=touch, version_id=version_id, bypass_lock=bypass_lock
+            where,
+            keep,
+            touch=touch,
+            version_id=version_id,
+            bypass_lock=bypass_lock,
+            unless_locked=unless_locked,
         )
         if seal.ATTRIBUTE not in found.record.attributes:
             return found
         return await self._plain(found)
 
     async def reseal(
-        self, where: ObjectName, method: Method, *, version_id: bytes | None = None
+        self,
+        where: ObjectName,
+        method: Method,
+        *,
+        version_id: bytes | None = None,
+        check: Check | None = None,
     ) -> Found:
         """Seal the key of an object by another master key, or by the newest version of the same; nothing else changes.
 
+        `check` runs on the record at the commit.
         Raises NotFound, Refused("NotEncrypted" | "CustomerKeyRequired" | "KMS..."), PreconditionFailed("SourceChanged").
         """
         old = await self._store.get_object(where, version_id=version_id)
@@ -488,6 +509,8 @@ class EncryptedStore:
         def change(record: ObjectRecord) -> Draft:
             if record.attributes.get(seal.ATTRIBUTE) != attribute:
                 raise source_changed()
+            if check is not None:
+                check(record)
             return Draft(
                 record.content_type,
                 attributes_of({**record.attributes, **hidden}),

@@ -15,7 +15,7 @@ from proxy.access.acl import Grants
 from proxy.access.ownership import FOREIGN_ATTRIBUTE
 from proxy.access.public_block import PublicBlock, block_of
 from proxy.s3 import acl, metadata
-from proxy.s3.authorise import check_acl_of_new
+from proxy.s3.authorise import check_acl_of_new, reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.source import find
@@ -77,6 +77,7 @@ async def put_bucket_policy(call: Call) -> Response:
     except UnicodeDecodeError:
         raise S3Error("MalformedPolicy", "Policies must be UTF-8.") from None
     parsed = policy.parse(text, call.bucket)
+    policy.check_bucket_keys(parsed)
     named = policy.named_in(text)
     ids = await call.accounts.ids_of(named)
     policy.check_known(named, ids)
@@ -118,7 +119,7 @@ async def get_bucket_acl(call: Call) -> Response:
 
 async def get_object_acl(call: Call) -> Response:
     """GetObjectAcl."""
-    found = await find(call, call.where, version_of(call.query))
+    found = await find(call, call.snapshot(version_of(call.query)))
     object_ = found.record.attributes
     bucket = await _attributes(call)
     return _shown(call, bucket, object_, ownership.owner_of(bucket, call.account, object_))
@@ -149,7 +150,7 @@ async def put_bucket_acl(call: Call) -> Response:
 async def put_object_acl(call: Call) -> Response:
     """PutObjectAcl."""
     version_id = version_of(call.query)
-    object_ = (await find(call, call.where, version_id)).record.attributes
+    object_ = (await find(call, call.snapshot(version_id))).record.attributes
     bucket = await _attributes(call)
     owner = ownership.owner_of(bucket, call.account, object_)
     grants = await _asked(call, owner)
@@ -157,6 +158,7 @@ async def put_object_acl(call: Call) -> Response:
     kept = lists.kept(grants, owner)
 
     def change(record: ObjectRecord) -> Draft:
+        reauthorize(call, record)
         if ownership.owner_of(bucket, call.account, record.attributes) != owner:
             raise S3Error("OperationAborted")
         attributes = {k: v for k, v in record.attributes.items() if k != lists.ATTRIBUTE}

@@ -20,7 +20,7 @@ NAMES = frozenset({"ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSiz
 async def get_object_attributes(call: Call) -> Response:
     """GetObjectAttributes."""
     asked = _asked(call)
-    source = await open_source(call, call.where, version_of(call.query))
+    source = await open_source(call, call.snapshot(version_of(call.query)))
     record = source.record
     parts: list[str] = []
     if "ETag" in asked:

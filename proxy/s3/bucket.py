@@ -16,7 +16,7 @@ from core.http import Response
 from proxy.access import acl, ownership
 from proxy.access.principal import canonical_id
 from proxy.s3 import access, expiration, lifecycle, tagging
-from proxy.s3.authorise import require
+from proxy.s3.authorise import require_addressed
 from proxy.s3.call import XML_TYPE, Call, xml_date, xml_response
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.token import decode_token, encode_token
@@ -66,7 +66,7 @@ def check_name(name: str) -> None:
     """S3's rules for new buckets. Raises InvalidBucketName."""
     good = (
         _NAME.match(name) is not None
-        and ".." not in name
+        and not any(pair in name for pair in ("..", ".-", "-."))  # each label is a DNS label
         and not name.startswith(_RESERVED_STARTS)
         and not name.endswith(_RESERVED_ENDS)
         and not _is_address(name)
@@ -156,7 +156,7 @@ async def _check_may_create(call: Call, settings: Mapping[str, str | None]) -> N
     """Users and roles of IAM need the permission, and others for what the new bucket is to have. Raises AccessDenied."""
     wanted = ["s3:CreateBucket", *(OF_NEW[name] for name in OF_NEW if name in settings)]
     for action in wanted:
-        await require(call, action, call.place, call.bucket)
+        await require_addressed(call, action)
 
 
 async def _create(call: Call, change: dict[str, str | None], access_of_new: dict[str, str]) -> bool:
@@ -197,6 +197,8 @@ async def _configuration(call: Call) -> dict[str, str | None]:
             "this request was sent to."
         )
         raise S3Error("IllegalLocationConstraintException", text, fields=fields)
+    if region:
+        call.told = {"s3:locationconstraint": (region,)}
     if node.one("Location") is not None or node.one("Bucket") is not None:
         raise S3Error("NotImplemented", "Directory buckets are not supported.")
     tags = node.one("Tags")

@@ -22,6 +22,7 @@ from proxy.s3.route import Target
 from proxy.s3.sigv4 import Verified, iso_time
 from proxy.s3.storage_class import Policies
 from proxy.s3.xml import ELEMENTS_MAX, Node, parse
+from proxy.snapshot import Snapshot
 from proxy.store.port import Store
 from proxy.store.record import OBJECTS, ObjectName
 
@@ -34,8 +35,8 @@ class Call:
     """What a handler gets: the request's parts, who sent it, the bucket that it is about, and the store."""
 
     __slots__ = (
-        "accounts", "asked", "body", "bucket", "classes", "directory", "env", "headers", "identity", "key", "method", "peer", "place", "query", "quotas",
-        "region", "site", "store", "told", "verified",
+        "_snapshot", "accounts", "answers", "body", "bucket", "classes", "directory", "env", "headers", "identity", "key", "method", "peer", "place", "query", "quotas",
+        "region", "site", "store", "tls_version", "told", "verified",
     )  # fmt: skip
 
     def __init__(
@@ -58,7 +59,9 @@ class Call:
         self.identity = identity
         self.verified = verified
         self.place = Place(identity.account, {})
-        self.asked: Answer | None = None  # of the rules of access; None where nothing had to be
+        self.answers: list[Answer] = []  # the permissions granted on the addressed object
+        self._snapshot: Snapshot | None = None
+        self.tls_version = ""
         self.method = ""
         self.peer = ""  # the client's address
         self.region = ""
@@ -85,6 +88,12 @@ class Call:
     def where(self) -> ObjectName:
         """The object addressed."""
         return ObjectName(self.place.account, self.bucket, self.key)
+
+    def snapshot(self, version_id: bytes | None = None) -> Snapshot:
+        """Return the addressed object or version; authorization and the handler share this read."""
+        if self._snapshot is None or self._snapshot.version_id != version_id:
+            self._snapshot = Snapshot(self.store, self.where, version_id)
+        return self._snapshot
 
     def name_of(self, name: str, space: str = OBJECTS) -> ObjectName:
         """Another record in the same bucket."""

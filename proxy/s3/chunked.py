@@ -3,7 +3,7 @@
 Bytes go in as they arrive, decoded pieces come out; nothing is buffered but an unfinished line, whose
 length is bounded. Each chunk's signature (when the mode signs chunks) is decided when its last byte
 has passed, the trailer's when the trailer ends; a caller commits nothing before `finish` returns. A
-body that ends early is IncompleteBody, whatever byte it ends at.
+body that ends early is IncompleteBody, unless it lacks only the final empty line.
 Reference: Amazon S3 API, "Signature Calculations for the Authorization Header: Transferring Payload in
 Multiple Chunks" and "... Including Trailing Headers".
 """
@@ -83,12 +83,20 @@ class Decoder:
 
     def finish(self) -> None:
         """The encoded body is over. Raises IncompleteBody unless it was complete."""
-        if self._parted and self._state is TRAILER and not self._line:
-            self._end_trailer()  # no signature came
+        if not self._line:
+            # Some clients omit the final empty line, which carries no information.
+            if self._state is TRAILER and (self._parted or self._has_whole_trailer()):
+                self._end_trailer()
+            elif self._state is DATA_END and self._last:
+                self._state = DONE
         if self._state is not DONE:
             raise _incomplete("the body ended before its last chunk")
         if self._left:
             raise _incomplete("the body is shorter than x-amz-decoded-content-length")
+
+    def _has_whole_trailer(self) -> bool:
+        lacks_signature = self._chain is not None and _SIGNATURE.decode() not in self.trailers
+        return not lacks_signature and self._announced <= self.trailers.keys()
 
     def _take(self, piece: bytes) -> None:
         self._chunk_left -= len(piece)

@@ -18,7 +18,7 @@ from core import limits
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
 from core.http import Response
 from proxy.s3 import checksum, encryption, storage_class, upload
-from proxy.s3.authorise import at_commit
+from proxy.s3.authorise import at_commit, reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.condition import write_condition
 from proxy.s3.errors import S3Error
@@ -33,7 +33,7 @@ from proxy.s3.multipart import (
 )
 from proxy.s3.object import render_checksum
 from proxy.s3.upload import Part
-from proxy.s3.versioning import headers_of
+from proxy.s3.versioning import new_version_headers
 from proxy.s3.xml import Node, document, echo, element, url_encoded
 from proxy.store.concurrent import each
 from proxy.store.record import PARTS, Draft, Found, ObjectRecord, PartMark
@@ -241,7 +241,9 @@ async def _enter(
     condition = write_condition(call.headers)
     if condition is not None:
         now = await _current(call)
-        condition.check(None if now is None else now.record)
+        current = None if now is None else now.record
+        reauthorize(call, current)
+        condition.check(current)
     chosen = ",".join(part.token for part in parts)
     known = found.record.attributes.get(upload.REQUEST, "")
     given_up = known if forgotten else ""
@@ -281,7 +283,7 @@ async def _compose(call: Call, found: Found, pieces: Sequence[Found], draft: Dra
             call.where,
             [(piece, 0, piece.record.size) for piece in pieces],
             draft,
-            check=at_commit(call.asked, None if condition is None else condition.check),
+            check=at_commit(call.answers, None if condition is None else condition.check),
             adopt=upload.REPEATED not in attributes,
             request_id=bytes.fromhex(attributes[upload.REQUEST]),
             policy=storage_class.policy_of(attributes, call.classes),
@@ -324,7 +326,7 @@ def _answer(call: Call, record: ObjectRecord) -> Response:
             render_checksum(record.attributes),
         ),
         [
-            *headers_of(call, record),
+            *new_version_headers(record),
             *encryption.shown(call.store, record),
             *expiration_of(call.settings, call.key, record),
         ],

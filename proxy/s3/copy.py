@@ -11,14 +11,15 @@ from collections.abc import Awaitable, Callable
 
 from core.errors import NotFound, PreconditionFailed
 from core.http import Response
+from proxy.archive import ARCHIVE
 from proxy.directory import Place
 from proxy.encryption.default import default_of
 from proxy.s3 import access, checksum, encryption, metadata, protection, storage_class, tagging
-from proxy.s3.authorise import at_commit, require, tags_told
+from proxy.s3.authorise import at_commit, hide_if_missing, require, require_addressed, tags_told
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.checksum import Algorithm
 from proxy.s3.condition import decide_copy_source, read_condition, write_condition
-from proxy.s3.errors import S3Error, invalid_argument, not_implemented, of_failure
+from proxy.s3.errors import S3Error, invalid_argument, of_failure
 from proxy.s3.lifecycle import expiration_of
 from proxy.s3.object import render_checksum
 from proxy.s3.payload import PUT_BYTES_MAX
@@ -26,8 +27,10 @@ from proxy.s3.route import check_key, source_path
 from proxy.s3.source import Source, open_source
 from proxy.s3.versioning import headers_of, shown, version_named
 from proxy.s3.xml import document, element
+from proxy.snapshot import Snapshot
 from proxy.store.decision import unchanged
 from proxy.store.record import STORAGE_CLASS, BodyDigest, Draft, Found, ObjectName
+from proxy.store.versions import ATTRIBUTE as VERSIONING
 
 COPY = "COPY"
 REPLACE = "REPLACE"
@@ -62,9 +65,12 @@ async def open_copy_source(call: Call) -> Source:
     if owner is not None:
         await call.check_owner_of(place.account, owner)
     action = "s3:GetObject" if version_id is None else "s3:GetObjectVersion"
-    await require(call, action, place, place.name, key, version_id)
+    snapshot = Snapshot(call.store, ObjectName(place.account, place.name, key), version_id)
+    await require(call, action, place, snapshot)
+    if version_id is None:
+        await hide_if_missing(call, place, snapshot)
     try:
-        source = await open_source(call, ObjectName(place.account, place.name, key), version_id)
+        source = await open_source(call, snapshot)
     except NotFound as error:
         fields = [("Key", key), *([] if version_id is None else [("VersionId", shown(version_id))])]
         raise S3Error(of_failure(error).code, fields=tuple(fields)) from None
@@ -90,7 +96,9 @@ async def copy_object(call: Call) -> Response:
     """CopyObject."""
     headers = call.headers
     if b"range" in headers:
-        raise not_implemented("Range")
+        raise S3Error(
+            "InvalidRequest", "CopyObject does not accept a Range header. Use UploadPartCopy."
+        )
     replace = _directive(call, b"x-amz-metadata-directive") == REPLACE
     replace_tags = _directive(call, b"x-amz-tagging-directive") == REPLACE
     new = metadata.attributes(headers, tags=replace_tags)
@@ -131,7 +139,8 @@ async def _allow_tags(call: Call, source: Source) -> None:
     kept = source.record.attributes.get(tagging.ATTRIBUTE)
     if kept is None:
         return
-    where = source.found.where if source.large is None else source.large.found.where
+    tagged = source.found if source.large is None else source.large.found
+    where = tagged.where
     version_id = copy_source(call.header(b"x-amz-copy-source") or "")[2]
     if version_id is None or where != source.found.where:
         action, version_id = "s3:GetObjectTagging", None
@@ -139,10 +148,11 @@ async def _allow_tags(call: Call, source: Source) -> None:
         action = "s3:GetObjectVersionTagging"
     attributes = await call.store.container_attributes(where.account, where.container)
     place = Place(where.account, attributes)
-    await require(call, action, place, where.container, where.name, version_id)
-    call.told = tags_told(kept)
-    await require(call, "s3:PutObjectTagging", call.place, call.bucket, call.key)
-    call.told = {}
+    await require(call, action, place, Snapshot(call.store, where, version_id, tagged))
+    request_values = call.told
+    call.told = {**request_values, **tags_told(kept)}
+    await require_addressed(call, "s3:PutObjectTagging")
+    call.told = request_values
 
 
 def source_headers(source: Source) -> list[tuple[str, str]]:
@@ -210,10 +220,11 @@ def _attributes(
 
 async def _store(call: Call, source: Source, draft: Draft, algorithm: Algorithm | None) -> Found:
     """Name the source's bytes, or stream them when they must be read."""
-    if source.found.where != call.where or source.large is not None:  # else only metadata is new
+    keeps_old_version = VERSIONING in call.settings or ARCHIVE in call.settings
+    if source.found.where != call.where or source.large is not None or keeps_old_version:
         await call.room(source.size)
     condition = write_condition(call.headers)
-    check = at_commit(call.asked, None if condition is None else condition.check)
+    check = at_commit(call.answers, None if condition is None else condition.check)
     if algorithm is not None:
         known = checksum.stored(draft.attributes)
         if known is not None and (known[0] is not algorithm or known[2] != checksum.FULL_OBJECT):

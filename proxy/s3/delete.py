@@ -2,22 +2,25 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from core.errors import RingstackError
 from core.http import Response
-from proxy.authorisation import is_own
+from proxy.authorisation import is_own, write_context
 from proxy.s3 import checksum
-from proxy.s3.authorise import at_commit, require
+from proxy.s3.authorise import Told, at_commit, require
 from proxy.s3.call import Call, xml_response
 from proxy.s3.condition import WriteCondition, entry_condition
 from proxy.s3.errors import S3Error, of_failure
-from proxy.s3.object import Gone, delete_one
+from proxy.s3.object import Gone, delete_one, wants_bypass
 from proxy.s3.route import check_key
 from proxy.s3.versioning import shown, version_named
 from proxy.s3.xml import Node, document, element
+from proxy.snapshot import Snapshot
 from proxy.store.concurrent import each
+from proxy.store.port import Check, VersionDelete
+from proxy.store.record import ObjectRecord
 
 ENTRIES_MAX = 1000
 CONCURRENT_MAX = 32
@@ -74,28 +77,72 @@ def _entry(node: Node) -> Entry:
 
 
 async def _delete_all(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
-    """Outcomes in the order of the entries."""
+    """Return the outcomes in the order of the entries. Keys are processed concurrently."""
+    by_key: dict[str, list[Entry]] = {}
+    for entry in entries:
+        by_key.setdefault(entry.key, []).append(entry)
 
-    async def work(entry: Entry) -> Outcome:
-        return await _delete_one(call, entry)
+    async def work(group: list[Entry]) -> Iterator[Outcome]:
+        return iter(await _delete_key(call, group))
 
-    return await each(entries, work, at_once=CONCURRENT_MAX)
+    results = await each(list(by_key.values()), work, at_once=CONCURRENT_MAX)
+    outcomes = dict(zip(by_key, results, strict=True))
+    return [next(outcomes[entry.key]) for entry in entries]
 
 
-async def _delete_one(call: Call, entry: Entry) -> Outcome:
+async def _delete_key(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
+    """Process the entries of one key. Its versions share a record, so they go in one mutation."""
+    outcomes: dict[int, Outcome] = {}
+    batch: dict[int, VersionDelete] = {}
+    for index, entry in enumerate(entries):
+        try:
+            version_id = version_named(entry.version) if entry.version else None
+            check = await _authorize(call, entry, version_id)
+            if version_id is None:
+                gone = await delete_one(call, entry.key, None, check)
+                outcomes[index] = Outcome(entry, None, gone)
+            else:
+                batch[index] = VersionDelete(version_id, check, wants_bypass(call))
+        except RingstackError as error:
+            outcomes[index] = Outcome(entry, of_failure(error))
+    results = await _delete_versions(call, entries[0].key, list(batch.values()))
+    for (index, request), result in zip(batch.items(), results, strict=True):
+        if not isinstance(result, RingstackError):
+            gone = Gone(request.version_id, result.is_marker)
+            outcomes[index] = Outcome(entries[index], None, gone)
+        elif result.code == "NoSuchVersion":  # Deleting a missing version succeeds.
+            outcomes[index] = Outcome(entries[index], None, Gone(request.version_id))
+        else:
+            outcomes[index] = Outcome(entries[index], of_failure(result))
+    return [outcomes[index] for index in range(len(entries))]
+
+
+async def _delete_versions(
+    call: Call, key: str, requests: Sequence[VersionDelete]
+) -> Sequence[ObjectRecord | RingstackError]:
+    if not requests:
+        return ()
     try:
-        version_id = version_named(entry.version) if entry.version else None
-        check_key(entry.key)
-        action = "s3:DeleteObject" if version_id is None else "s3:DeleteObjectVersion"
-        asked = await require(call, action, call.place, call.bucket, entry.key, version_id)
-        if entry.condition not in {None, WriteCondition("*")}:
-            read = "s3:GetObject" if version_id is None else "s3:GetObjectVersion"
-            await require(call, read, call.place, call.bucket, entry.key, version_id)
-        check = at_commit(asked, None if entry.condition is None else entry.condition.check)
-        gone = await delete_one(call, entry.key, version_id, check)
+        return await call.store.delete_versions(call.name_of(key), requests)
     except RingstackError as error:
-        return Outcome(entry, of_failure(error))
-    return Outcome(entry, None, gone)
+        return [error] * len(requests)
+
+
+async def _authorize(call: Call, entry: Entry, version_id: bytes | None) -> Check | None:
+    """Authorize one entry and return the condition for its commit. Raises S3Error."""
+    check_key(entry.key)
+    condition, suffix = entry.condition, "" if version_id is None else "Version"
+    actions = ["s3:DeleteObject" + suffix]
+    if condition not in {None, WriteCondition("*")}:
+        actions.append("s3:GetObject" + suffix)
+    if version_id is not None and wants_bypass(call):
+        actions.append("s3:BypassGovernanceRetention")
+    values: Told = {}
+    if condition is not None and condition.match is not None:
+        values = write_context({b"if-match": condition.match.encode()}, creates_object=None)
+    target = Snapshot(call.store, call.name_of(entry.key), version_id)
+    answers = [await require(call, action, call.place, target, values) for action in actions]
+    return at_commit(answers, None if condition is None else condition.check)
 
 
 def _render(outcome: Outcome, *, quiet: bool) -> str:

@@ -20,6 +20,7 @@ from proxy.encryption import default
 from proxy.encryption.default import Default
 from proxy.encryption.seal import AES256, CUSTOMER, KMS, Method, name_of, seal_of
 from proxy.encryption.store import Asked, EncryptedStore, key_required
+from proxy.s3.authorise import reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.versioning import version_of
@@ -196,7 +197,7 @@ async def check_source(call: Call, found: Found) -> None:
     await store.check_key(found)
 
 
-def enter_upload(call: Call, upload: Found, number: int) -> None:
+async def enter_upload(call: Call, upload: Found, number: int) -> None:
     """From here on the call's store writes a part of an upload. Raises InvalidRequest when the keys of both differ."""
     store = call.store
     sealed = seal_of(upload.record.attributes)
@@ -213,8 +214,14 @@ def enter_upload(call: Call, upload: Found, number: int) -> None:
             "The multipart upload initiate did not request encryption. Please resend the request "
             "without sending encryption parameters.",
         )
-    if isinstance(store, EncryptedStore):
-        call.store = store.for_part(upload, number)
+    if not isinstance(store, EncryptedStore):
+        return
+    if has_key and not await store.has_key_of(upload):
+        raise S3Error(
+            "InvalidRequest",
+            "The provided encryption parameters did not match the ones used originally.",
+        )
+    call.store = store.for_part(upload, number)
 
 
 def shown(store: Store, record: ObjectRecord) -> list[tuple[str, str]]:
@@ -244,15 +251,20 @@ async def update_object_encryption(call: Call) -> Response:
         raise not_implemented("encryption")
     method = _new_method(await call.document("ObjectEncryption"))
     version_id = version_of(call.query)
+
+    def check(record: ObjectRecord | None) -> None:
+        reauthorize(call, record)
+        if record is not None and lock.is_locked(record.attributes, call.env.wall_us()):
+            raise S3Error("AccessDenied", "The object is protected by S3 Object Lock.")
+
     for _ in range(TRIES_MAX):
         record = (await store.get_object(call.where, version_id=version_id)).record
+        reauthorize(call, record)
         sealed = seal_of(record.attributes)
         if sealed is None or sealed.kind == CUSTOMER:
             raise S3Error("InvalidRequest", _NOT_OURS)
-        if lock.is_locked(record.attributes, call.env.wall_us()):
-            raise S3Error("AccessDenied", "The object is protected by S3 Object Lock.")
         try:
-            await store.reseal(call.where, method, version_id=version_id)
+            await store.reseal(call.where, method, version_id=version_id, check=check)
         except PreconditionFailed:
             continue
         return Response(200)

@@ -299,7 +299,7 @@ class S3Front:
         call.peer = request.peer
         call.region = self._region
         call.classes = self._classes
-        call.site = request.site
+        call.site, call.tls_version = request.site, request.tls_version
         call.headers = {name: request.headers[name] for name in SENDER if name in request.headers}
         call.body = request.body
         return call

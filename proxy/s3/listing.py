@@ -71,7 +71,8 @@ async def _page(call: Call, marker: str, limit: int) -> ObjectPage:
 
 
 def _owner(call: Call) -> str:
-    who = element("ID", canonical_id(call.account)) + element("DisplayName", call.identity.user)
+    name = call.identity.user if call.identity.account == call.account else ""
+    who = element("ID", canonical_id(call.account)) + element("DisplayName", name)
     return f"<Owner>{who}</Owner>"
 
 

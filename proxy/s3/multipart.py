@@ -51,6 +51,7 @@ async def create_upload(call: Call) -> Response:
     """CreateMultipartUpload."""
     attributes = metadata.attributes(call.headers)
     attributes |= access.of_new_object(call, call.headers) | await protection.asked(call)
+    attributes |= upload.origin_attributes(call.identity.principal, call.headers)
     asked = call.header(b"x-amz-checksum-algorithm")
     kind = call.header(b"x-amz-checksum-type")
     answer = abortion_of(call.settings, call.key, call.env.wall_us())
@@ -115,7 +116,7 @@ async def upload_part(call: Call) -> Response:
     number = part_number(call.query.get("partNumber"))
     require_length(call.body, call.headers)
     found = await find_upload(call)
-    encryption.enter_upload(call, found, number)
+    await encryption.enter_upload(call, found, number)
     expected = upload.algorithm_of(found.record.attributes)
     payload = Payload(call.body, call.headers, call.verified, algorithm=expected)
     given = payload.algorithm
@@ -173,7 +174,7 @@ async def upload_part_copy(call: Call) -> Response:
     """UploadPartCopy: names the source's bytes; reads them only to compute a checksum."""
     number = part_number(call.query.get("partNumber"))
     found = await find_upload(call)
-    encryption.enter_upload(call, found, number)
+    await encryption.enter_upload(call, found, number)
     header = call.header(b"x-amz-copy-source-range")
 
     copied: list[tuple[str, str]] = []

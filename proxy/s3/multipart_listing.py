@@ -2,25 +2,35 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from typing import NamedTuple
 
 from core.http import Response
+from proxy.access import ownership
 from proxy.access.principal import canonical_id
 from proxy.s3 import upload
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.errors import invalid_argument
 from proxy.s3.listing import KEYS_MAX, Form, form_of, limit_of
-from proxy.s3.multipart import find_upload, part_rows
+from proxy.s3.multipart import CONCURRENT_MAX, find_upload, part_rows
 from proxy.s3.storage_class import STANDARD, class_of
 from proxy.s3.upload import Part
-from proxy.s3.xml import document, echo, element
+from proxy.s3.xml import document, echo, element, optional
+from proxy.snapshot import Snapshot
+from proxy.store.concurrent import each
 from proxy.store.record import UPLOADS, ListQuery, ObjectRow
 
 
-def _people(call: Call) -> str:
-    who = element("ID", canonical_id(call.account)) + element("DisplayName", call.identity.user)
-    return f"<Initiator>{who}</Initiator><Owner>{who}</Owner>"
+def _people(call: Call, attributes: Mapping[str, str]) -> str:
+    """Render the Initiator and Owner elements of an upload with these attributes."""
+    account = ownership.initiator_of(call.account, attributes)
+    name = optional("DisplayName", attributes.get(upload.INITIATOR_NAME, ""))
+    initiator = element("ID", attributes.get(upload.INITIATOR_ARN) or canonical_id(account)) + name
+    owning_account = ownership.owner_of(call.settings, call.account, attributes)
+    owner = element("ID", canonical_id(owning_account)) + (
+        name if owning_account == account else ""
+    )
+    return f"<Initiator>{initiator}</Initiator><Owner>{owner}</Owner>"
 
 
 async def list_parts(call: Call) -> Response:
@@ -46,7 +56,7 @@ async def list_parts(call: Call) -> Response:
             element("Bucket", call.bucket),
             echo("Key", call.key),
             element("UploadId", query["uploadId"]),
-            _people(call),
+            _people(call, attributes),
             element("StorageClass", class_of(attributes)),
             element("PartNumberMarker", marker),
             element("NextPartNumberMarker", shown[-1].number if shown else marker),
@@ -112,6 +122,13 @@ async def list_uploads(call: Call) -> Response:
             rows.append(row)
     else:
         await call.store.get_container(call.account, call.bucket)
+
+    async def render(row: Row) -> str:
+        # The listing index has no initiator. An upload that has just ended keeps its row.
+        where = call.name_of(upload.upload_name(row.key, row.upload_id), UPLOADS)
+        return _upload(call, row, form, await Snapshot(call.store, where).attributes() or {})
+
+    uploads = await each([row for row in rows if row.upload_id], render, at_once=CONCURRENT_MAX)
     following = ""
     if truncated:
         following = form.element("NextKeyMarker", rows[-1].key)
@@ -128,7 +145,7 @@ async def list_uploads(call: Call) -> Response:
             element("MaxUploads", limit),
             element("IsTruncated", "true" if truncated else "false"),
             form.encoding_element,
-            *[_upload(call, row, form) for row in rows if row.upload_id],
+            *uploads,
             *[
                 f"<CommonPrefixes>{form.element('Prefix', row.key)}</CommonPrefixes>"
                 for row in rows
@@ -138,10 +155,11 @@ async def list_uploads(call: Call) -> Response:
     )
 
 
-def _upload(call: Call, row: Row, form: Form) -> str:
+def _upload(call: Call, row: Row, form: Form, attributes: Mapping[str, str]) -> str:
     fields = form.element("Key", row.key) + element("UploadId", row.upload_id)
+    fields += _people(call, attributes)
     return (
-        f"<Upload>{fields}{_people(call)}{element('StorageClass', row.storage_class)}"
+        f"<Upload>{fields}{element('StorageClass', row.storage_class)}"
         f"{element('Initiated', xml_date(row.initiated_us))}</Upload>"
     )
 

@@ -8,7 +8,7 @@ from typing import NamedTuple
 from core.errors import NotFound
 from core.http import Response
 from proxy.s3 import access, checksum, encryption, metadata, protection, storage_class, tagging, xml
-from proxy.s3.authorise import allow_told, at_commit, may, require, tags_told
+from proxy.s3.authorise import allow_told, at_commit, may, reauthorize, require_addressed, tags_told
 from proxy.s3.call import Call, http_date, xml_response
 from proxy.s3.condition import delete_condition, read_condition, write_condition
 from proxy.s3.errors import S3Error, check_header_value, invalid_argument
@@ -16,7 +16,7 @@ from proxy.s3.lifecycle import expiration_of
 from proxy.s3.payload import Payload, require_length
 from proxy.s3.range import Span, span_of
 from proxy.s3.source import Source, find, open_source, primed
-from proxy.s3.versioning import headers_of, shown, version_of
+from proxy.s3.versioning import headers_of, new_version_headers, shown, version_of
 from proxy.store import lock
 from proxy.store.port import Check
 from proxy.store.record import BodyDigest, Draft, ObjectRecord, PartMark
@@ -44,7 +44,7 @@ async def head_object(call: Call) -> Response:
 
 async def _read(call: Call, *, with_body: bool) -> Response:
     query = call.query
-    source = await open_source(call, call.where, version_of(query) if query else None)
+    source = await open_source(call, call.snapshot(version_of(query) if query else None))
     record = source.record
     etag = f'"{source.etag}"'
     modified = http_date(record.modified_us)
@@ -172,7 +172,7 @@ def _show_checksum(
         return
     algorithm, value, kind = known
     if part is not None:
-        value = "" if kind == checksum.FULL_OBJECT else part.checksum
+        value = part.checksum
     elif not whole:
         return
     if value:
@@ -200,12 +200,12 @@ async def put_object(call: Call) -> Response:
         call.where,
         payload.stream(),
         finish,
-        check=at_commit(call.asked, None if condition is None else condition.check),
+        check=at_commit(call.answers, None if condition is None else condition.check),
         policy=storage_class.policy_of(attributes, call.classes),
     )
     answer = [
         ("ETag", f'"{found.record.etag}"'),
-        *headers_of(call, found.record),
+        *new_version_headers(found.record),
         *encryption.shown(call.store, found.record),
         *expiration_of(call.settings, call.key, found.record),
     ]
@@ -220,8 +220,10 @@ async def put_object(call: Call) -> Response:
 async def delete_object(call: Call) -> Response:
     """DeleteObject: deleting what is not there succeeds, unless a condition was given."""
     condition = delete_condition(call.headers)
-    check = at_commit(call.asked, None if condition is None else condition.check)
-    outcome = await delete_one(call, call.key, version_of(call.query), check)
+    version_id = version_of(call.query)
+    bypass = version_id is not None and await may_bypass(call, version_id)
+    check = at_commit(call.answers, None if condition is None else condition.check)
+    outcome = await delete_one(call, call.key, version_id, check, bypass=bypass)
     headers: list[tuple[str, str]] = []
     if outcome.version_id is not None:
         headers.append(("x-amz-version-id", shown(outcome.version_id)))
@@ -237,14 +239,15 @@ class Gone(NamedTuple):
     is_marker: bool = False
 
 
-async def delete_one(call: Call, key: str, version_id: bytes | None, check: Check | None) -> Gone:
+async def delete_one(
+    call: Call, key: str, version_id: bytes | None, check: Check | None, *, bypass: bool = False
+) -> Gone:
     """Delete an object of the bucket, or remove a version; what is not there counts as done. Raises S3Error, RingstackError."""
     where = call.name_of(key)
     try:
         if version_id is None:
             marker = await call.store.delete_object(where, check=check)
             return Gone() if marker is None else Gone(marker.version_id, is_marker=True)
-        bypass = await may_bypass(call, key)
         gone = await call.store.delete_version(where, version_id, check=check, bypass_lock=bypass)
     except NotFound as error:
         if error.code == "NoSuchContainer":
@@ -253,11 +256,16 @@ async def delete_one(call: Call, key: str, version_id: bytes | None, check: Chec
     return Gone(version_id, gone.is_marker)
 
 
-async def may_bypass(call: Call, key: str) -> bool:
+def wants_bypass(call: Call) -> bool:
+    """Return True if the request asks to bypass governance retention."""
+    return call.headers.get(b"x-amz-bypass-governance-retention", b"").lower() == b"true"
+
+
+async def may_bypass(call: Call, version_id: bytes | None) -> bool:
     """Whether governance retention gives way: the client asks for it, and may. Raises AccessDenied."""
-    if call.headers.get(b"x-amz-bypass-governance-retention", b"").lower() != b"true":
+    if not wants_bypass(call):
         return False
-    await require(call, "s3:BypassGovernanceRetention", call.place, call.bucket, key)
+    await require_addressed(call, "s3:BypassGovernanceRetention", version_id)
     return True
 
 
@@ -266,7 +274,7 @@ async def may_bypass(call: Call, key: str) -> bool:
 
 async def get_object_tagging(call: Call) -> Response:
     """GetObjectTagging: an object without tags has an empty set."""
-    found = await find(call, call.where, version_of(call.query))
+    found = await find(call, call.snapshot(version_of(call.query)))
     kept = found.record.attributes.get(tagging.ATTRIBUTE, "")
     return xml_response(tagging.render(kept), headers_of(call, found.record))
 
@@ -290,6 +298,7 @@ async def _set_tags(call: Call, kept: str) -> list[tuple[str, str]]:
     """Last-Modified stays: whoever syncs by it would fetch every object that a scanner has tagged."""
 
     def change(record: ObjectRecord) -> Draft:
+        reauthorize(call, record)
         attributes = dict(record.attributes)
         attributes.pop(tagging.ATTRIBUTE, None)
         if kept:
@@ -297,7 +306,7 @@ async def _set_tags(call: Call, kept: str) -> list[tuple[str, str]]:
         return metadata.redraft(record, attributes)
 
     version_id = version_of(call.query)
-    await find(call, call.where, version_id)
+    await find(call, call.snapshot(version_id))
     found = await call.store.update_object(call.where, change, touch=False, version_id=version_id)
     return headers_of(call, found.record)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from core.http import Response
 from proxy.s3 import lock
-from proxy.s3.authorise import allow_told
+from proxy.s3.authorise import allow_told, reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error
 from proxy.s3.metadata import redraft
@@ -43,7 +43,7 @@ async def put_object_lock_configuration(call: Call) -> Response:
 async def get_object_retention(call: Call) -> Response:
     """GetObjectRetention."""
     _check_bucket(call)
-    found = await find(call, call.where, version_of(call.query))
+    found = await find(call, call.snapshot(version_of(call.query)))
     return xml_response(lock.render_retention(found.record.attributes))
 
 
@@ -57,14 +57,14 @@ async def put_object_retention(call: Call) -> Response:
     wanted = await allow_told(
         call, "PutObjectRetention", read(), lambda said: lock.told(said, now_us)
     )
-    bypass = await may_bypass(call, call.key)
+    bypass = await may_bypass(call, version_of(call.query))
     return await _change(call, (rules.MODE, rules.UNTIL), wanted, bypass=bypass)
 
 
 async def get_object_legal_hold(call: Call) -> Response:
     """GetObjectLegalHold."""
     _check_bucket(call)
-    found = await find(call, call.where, version_of(call.query))
+    found = await find(call, call.snapshot(version_of(call.query)))
     return xml_response(lock.render_hold(found.record.attributes))
 
 
@@ -90,11 +90,12 @@ async def _change(
     _check_bucket(call)
 
     def change(record: ObjectRecord) -> Draft:
+        reauthorize(call, record)
         others = {key: value for key, value in record.attributes.items() if key not in keys}
         return redraft(record, others | wanted)
 
     version_id = version_of(call.query)
-    await find(call, call.where, version_id)
+    await find(call, call.snapshot(version_id))
     await call.store.update_object(
         call.where, change, touch=False, version_id=version_id, bypass_lock=bypass
     )

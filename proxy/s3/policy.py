@@ -11,8 +11,9 @@ from __future__ import annotations
 import base64
 import binascii
 import hmac
+import re
 from collections.abc import Mapping
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any, NamedTuple
 
 import msgspec
@@ -21,6 +22,7 @@ from proxy.s3 import sigv4
 from proxy.s3.errors import S3Error
 
 CONDITIONS_MAX = 1000
+_EXPIRATION = re.compile(r"\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(\.\d{1,9})?Z", re.ASCII)
 _UNCONDITIONED = frozenset({"policy", "signature", "awsaccesskeyid", "x-amz-signature", "file"})
 
 
@@ -70,10 +72,7 @@ class Policy(NamedTuple):
         extra = [
             name
             for name in fields
-            if name not in named
-            and name not in _UNCONDITIONED
-            and name != "bucket"
-            and not name.startswith("x-ignore-")
+            if name not in named and name not in _UNCONDITIONED and not name.startswith("x-ignore-")
         ]
         if extra:
             raise S3Error(
@@ -173,11 +172,12 @@ def parse(policy: str) -> Policy:
 
 
 def _expiration(value: Any) -> float:
+    if not isinstance(value, str) or not _EXPIRATION.fullmatch(value):
+        raise _invalid("Invalid expiration.")
     try:
-        moment = datetime.fromisoformat(value)
-    except (TypeError, ValueError):
+        return datetime.fromisoformat(value).timestamp()
+    except ValueError:
         raise _invalid("Invalid expiration.") from None
-    return (moment if moment.tzinfo else moment.replace(tzinfo=UTC)).timestamp()
 
 
 def _equalities(item: dict[Any, Any]) -> list[Condition]:

@@ -14,6 +14,7 @@ from urllib.parse import urlencode, urlsplit
 from core.env import Env
 from core.http import Body, Response
 from proxy.access.condition import UNKNOWN
+from proxy.authorisation import write_context
 from proxy.identity import NOBODY, Identity, KeyOf
 from proxy.s3 import (
     access,
@@ -26,7 +27,7 @@ from proxy.s3 import (
     storage_class,
     tagging,
 )
-from proxy.s3.authorise import at_commit, require, tags_told
+from proxy.s3.authorise import at_commit, require_addressed, tags_told
 from proxy.s3.call import Call, xml_response
 from proxy.s3.checksum import Algorithm, Hasher
 from proxy.s3.errors import S3Error, check_header_value, not_implemented
@@ -80,9 +81,9 @@ async def post_object(upload: Upload, content_type: str) -> Response:
     call = await upload.call_of(identity, key)
     headers = {name.encode("utf-8", "replace"): one.encode() for name, one in fields.items()}
     _tell(call, headers, draft)
-    call.asked = await require(call, "s3:PutObject", call.place, call.bucket, key)
+    await require_addressed(call, "s3:PutObject")
     if "tagging" in fields:
-        await require(call, "s3:PutObjectTagging", call.place, call.bucket, key)
+        await require_addressed(call, "s3:PutObjectTagging")
     call.store = encryption.store_of(call.store, "PostObject", headers)
     given = {acl.CANNED_HEADER: fields["acl"].encode()} if "acl" in fields else {}
     draft.attributes.update(access.of_new_object(call, given))
@@ -98,7 +99,8 @@ def _tell(call: Call, headers: Mapping[bytes, bytes], draft: Draft) -> None:
     if b"acl" in headers:
         of_s3[acl.CANNED_HEADER] = headers[b"acl"]
     call.headers = {**call.headers, **of_s3}
-    call.told = tags_told(draft.attributes.get(tagging.ATTRIBUTE, ""))
+    tags = tags_told(draft.attributes.get(tagging.ATTRIBUTE, ""))
+    call.told = {**tags, **write_context({}, creates_object=True)}
     if call.identity.account:
         stamp = parse_time(headers.get(b"x-amz-date", b"").decode())
         age = UNKNOWN if stamp is None else str(call.env.wall_us() // 1000 - stamp * 1000)
@@ -196,7 +198,7 @@ async def _store(
     stream = _file(call.body, form, first, size_max=size_max, hasher=hasher)
     lies_in = storage_class.policy_of(draft.attributes, call.classes)
     return await call.store.put_object(
-        call.where, stream, finish, check=at_commit(call.asked), policy=lies_in
+        call.where, stream, finish, check=at_commit(call.answers), policy=lies_in
     )
 
 

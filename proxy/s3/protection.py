@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 from proxy.s3 import checksum, chunked, lock
-from proxy.s3.authorise import may, require
+from proxy.s3.authorise import may, require_addressed
 from proxy.s3.call import Call
 from proxy.s3.errors import S3Error
 from proxy.s3.sigv4 import UNSIGNED_PAYLOAD
+from proxy.s3.versioning import version_of
 from proxy.store import lock as rules
 from proxy.store.record import ObjectRecord
 
@@ -31,7 +32,7 @@ async def asked(call: Call, *, needs_sum: bool = False) -> dict[str, str]:
         raise S3Error("InvalidRequest", NEEDS_SUM)
     for key, action in ((rules.MODE, "PutObjectRetention"), (rules.HOLD, "PutObjectLegalHold")):
         if key in attributes:
-            await require(call, f"s3:{action}", call.place, call.bucket, call.key)
+            await require_addressed(call, f"s3:{action}")
     return attributes
 
 
@@ -44,13 +45,13 @@ def _has_sum(call: Call) -> bool:
 
 async def headers_of(call: Call, record: ObjectRecord) -> list[tuple[str, str]]:
     """What protects a version, for who may know."""
-    attributes = record.attributes
+    attributes, version_id = record.attributes, version_of(call.query)
     headers = []
-    if rules.MODE in attributes and await may(call, "s3:GetObjectRetention"):
+    if rules.MODE in attributes and await may(call, "s3:GetObjectRetention", version_id):
         headers = [
             (lock.MODE_HEADER, attributes[rules.MODE]),
             (lock.UNTIL_HEADER, lock.shown_time(attributes[rules.UNTIL])),
         ]
-    if rules.HOLD in attributes and await may(call, "s3:GetObjectLegalHold"):
+    if rules.HOLD in attributes and await may(call, "s3:GetObjectLegalHold", version_id):
         headers.append((lock.HOLD_HEADER, attributes[rules.HOLD]))
     return headers

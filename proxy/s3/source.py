@@ -16,9 +16,10 @@ from proxy.s3.authorise import require
 from proxy.s3.call import Call, http_date
 from proxy.s3.errors import S3Error
 from proxy.s3.versioning import marker_headers
+from proxy.snapshot import Snapshot
 from proxy.store.lock import ELSEWHERE
 from proxy.store.port import Store
-from proxy.store.record import Found, ObjectName, ObjectRecord
+from proxy.store.record import Found, ObjectRecord
 
 
 class Source:
@@ -42,20 +43,21 @@ class Source:
         return self.store.read(self.found, start, length)
 
 
-async def open_source(call: Call, where: ObjectName, version_id: bytes | None = None) -> Source:
-    """The object at a name, or a version of it. Raises NotFound, S3Error."""
-    found = await find(call, where, version_id)
+async def open_source(call: Call, snapshot: Snapshot) -> Source:
+    """Open the object or version of an authorized snapshot. Raises NotFound, S3Error."""
+    found = await find(call, snapshot)
     if ELSEWHERE.isdisjoint(found.record.attributes):
         await encryption.check_source(call, found)
         return Source(call.store, found, None)
 
-    async def permit(named: ObjectName, version_id: bytes | None = None) -> None:
+    async def permit(target: Snapshot) -> None:
+        named = target.where
         attributes = await call.store.container_attributes(named.account, named.container)
         place = Place(named.account, attributes)
         action = "s3:GetObject" if named.name else "s3:ListBucket"
-        if version_id is not None:
+        if target.version_id is not None:
             action = "s3:GetObjectVersion"
-        await require(call, action, place, named.container, named.name, version_id)
+        await require(call, action, place, target)
 
     try:
         whole = await large.open_large(call.store, found, permit=permit)
@@ -67,9 +69,9 @@ async def open_source(call: Call, where: ObjectName, version_id: bytes | None = 
     return Source(call.store, found, whole)
 
 
-async def find(call: Call, where: ObjectName, version_id: bytes | None = None) -> Found:
+async def find(call: Call, snapshot: Snapshot) -> Found:
     """The record of an object or version. Raises NotFound, and MethodNotAllowed for a version that is a marker."""
-    found = await call.store.get_object(where, version_id=version_id)
+    found = await snapshot.read()
     if found.record.is_marker:
         raise S3Error(
             "MethodNotAllowed",

@@ -16,7 +16,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
+from urllib.parse import parse_qsl, urlencode
 
+from core.http import header_text
+from proxy.access.ownership import INITIATOR_ATTRIBUTE
+from proxy.access.principal import Principal
 from proxy.s3 import checksum
 from proxy.s3.checksum import Algorithm
 from proxy.s3.errors import S3Error
@@ -30,9 +34,31 @@ REPEATED = "s3:upload-repeated"  # an earlier request may have taken effect, nob
 ALGORITHM = "s3:upload-algorithm"
 TYPE = "s3:upload-checksum-type"
 UPLOAD_ID = "s3:upload-id"  # on the final object, so that a repeated completion is recognised
+INITIATOR_NAME = "s3:upload-initiator-name"
+INITIATOR_ARN = "s3:upload-initiator-arn"  # only for users and roles of IAM
+HEADERS = "s3:upload-headers"  # URL-encoded; also on the final object, for a retried completion
+# Headers of CreateMultipartUpload that are condition keys. Parts cannot repeat them.
+INHERITED_HEADERS = (
+    "x-amz-acl", "x-amz-grant-full-control", "x-amz-grant-read", "x-amz-grant-read-acp",
+    "x-amz-grant-write", "x-amz-grant-write-acp", "x-amz-server-side-encryption",
+    "x-amz-server-side-encryption-aws-kms-key-id",
+    "x-amz-server-side-encryption-customer-algorithm", "x-amz-storage-class",
+)  # fmt: skip
 ID_DIGITS = 32
 PART_BYTES_MIN = 5 * 1024 * 1024
-_OWN = frozenset({STATE, CHOSEN, REQUEST, REPEATED, ALGORITHM, TYPE})
+_OWN = frozenset(
+    {
+        STATE,
+        CHOSEN,
+        REQUEST,
+        REPEATED,
+        ALGORITHM,
+        TYPE,
+        INITIATOR_ATTRIBUTE,
+        INITIATOR_NAME,
+        INITIATOR_ARN,
+    }
+)
 _HEX = frozenset("0123456789abcdef")
 
 
@@ -129,6 +155,28 @@ def algorithm_of(attributes: Mapping[str, str]) -> Algorithm | None:
     """The checksum algorithm of an upload."""
     name = attributes.get(ALGORITHM)
     return None if name is None else checksum.ALGORITHMS[name]
+
+
+def origin_attributes(principal: Principal, headers: Mapping[bytes, bytes]) -> dict[str, str]:
+    """Return the attributes that record the initiator and the condition headers of a new upload."""
+    attributes = {}
+    if principal.account:
+        attributes = {INITIATOR_ATTRIBUTE: principal.account, INITIATOR_NAME: principal.user}
+        if principal.policies is not None:
+            attributes[INITIATOR_ARN] = principal.arns[-1]
+    inherited = {
+        name: header_text(headers[name.encode()])
+        for name in INHERITED_HEADERS
+        if name.encode() in headers
+    }
+    if inherited:
+        attributes[HEADERS] = urlencode(inherited)
+    return attributes
+
+
+def initial_headers(attributes: Mapping[str, str]) -> dict[str, str]:
+    """Return the `INHERITED_HEADERS` that the upload was created with, by lower-case name."""
+    return dict(parse_qsl(attributes.get(HEADERS, ""), keep_blank_values=True))
 
 
 def state_of(record: ObjectRecord) -> str:

@@ -12,7 +12,7 @@ from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.listing import Form, form_of, limit_of
 from proxy.s3.storage_class import STANDARD
 from proxy.s3.xml import document, element, escape
-from proxy.store import lock
+from proxy.store import lock, version_order
 from proxy.store.record import ListQuery, ObjectRecord, VersionPage, VersionRow, VersionSummary
 from proxy.store.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
 
@@ -50,6 +50,11 @@ def headers_of(
     if record.versions is None and ATTRIBUTE not in call.settings:
         return []
     return [(name, shown(record.version_id))]
+
+
+def new_version_headers(record: ObjectRecord) -> list[tuple[str, str]]:
+    """Return the version header of an upload response; S3 omits it for the null version."""
+    return [("x-amz-version-id", shown(record.version_id))] if record.version_id else []
 
 
 def marker_headers(marker: ObjectRecord) -> Headers:
@@ -121,7 +126,8 @@ async def list_object_versions(call: Call) -> Response:
         last = page.rows[-1]
         following = form.element("NextKeyMarker", last.name)
         if last.summary is not None:
-            following += element("NextVersionIdMarker", shown(last.summary.version_id))
+            marker = version_order.paging_marker(last.summary)
+            following += element("NextVersionIdMarker", shown(marker))
     return xml_response(
         document(
             "ListVersionsResult",

@@ -17,7 +17,7 @@ from proxy.directory import Directory, Place
 from proxy.identity import NOBODY, Identity
 from proxy.s3 import metadata, website
 from proxy.s3 import object as object_
-from proxy.s3.authorise import require
+from proxy.s3.authorise import require_addressed
 from proxy.s3.call import Call, xml_response
 from proxy.s3.cross_origin import CrossOrigin
 from proxy.s3.errors import S3Error, of_failure
@@ -158,13 +158,13 @@ class WebsiteEndpoint:
         """What an anonymous GetObject of a key is to handlers. Raises AccessDenied."""
         call = self._call_of(request, Target(site.name, key), NOBODY, unsigned({}))
         call.place = site.place
-        await require(call, "s3:GetObject", site.place, site.name, key)
+        await require_addressed(call, "s3:GetObject")
         return call
 
     async def _exists(self, request: Request, site: Site, key: str) -> bool:
         try:
             call = await self._allowed(request, site, key)
-            await call.store.get_object(call.where)
+            await call.snapshot().read()
         except RingstackError:
             return False
         return True

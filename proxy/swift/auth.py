@@ -24,11 +24,14 @@ from proxy.authorisation import (
     context_of,
     groups_in,
     is_bound,
+    with_reauthorization,
+    write_context,
 )
 from proxy.directory import Place
 from proxy.gate import Gate
 from proxy.identity import NOBODY, Identity
 from proxy.large import Permit
+from proxy.snapshot import Snapshot
 from proxy.store.port import Check
 from proxy.store.record import ObjectName
 from proxy.swift import account_acl, settings
@@ -39,6 +42,8 @@ from proxy.swift.query import SLASH, prefix_of
 from proxy.swift.versioning import LISTING, shown, version_of
 
 READS = frozenset({"GET", "HEAD"})
+WRITES = frozenset({"PUT", "POST"})
+EXPIRY_HEADERS = (b"x-delete-at", b"x-delete-after")
 LIST = "s3:ListBucket"
 LOGIN_PATHS = ("/auth/v1.0", "/auth/v1")
 
@@ -162,14 +167,15 @@ async def authorise(call: Call) -> None:
             raise denied(call)
     if call.name:
         version_id = version_of(call.params)
-        await authorise_in(call, call.where, call.method, version_id)
+        # The version id of a PUT names its source; the write replaces the current version.
+        target = call.snapshot(None if call.method in WRITES else version_id)
+        await authorise_in(call, target, call.method)
         if not is_read and call.headers.get(b"if-match", b"*").strip() != b"*":
-            await authorise_in(
-                call, call.where, "GET", version_id
-            )  # who fails learns of the object
+            require_covered(call, target.where, "GET")  # A failed If-Match reveals the content.
+            await _require_until_commit(call, action_of(target, "GET"), target)
     elif call.container and is_read:
         of_versions = LISTING in call.params
-        await _require(call, "s3:ListBucketVersions" if of_versions else LIST, call.where)
+        await _require(call, "s3:ListBucketVersions" if of_versions else LIST, call.snapshot())
     elif call.container:
         await _authorise_change(call)
 
@@ -198,55 +204,67 @@ async def account_grant(call: Call, account: str) -> account_acl.Grant:
     return call.grants[account]
 
 
-async def authorise_in(
-    call: Call, where: ObjectName, method: str, version_id: bytes | None = None
-) -> None:
-    """Let the caller do something to an object that any part of the request names, as a request for it would.
+async def authorise_in(call: Call, target: Snapshot, method: str) -> None:
+    """Authorize `method` on an object that any part of the request names.
 
-    Without an object's name it is about the container's listing. Raises SwiftError 401 or 403; whether a container
-    exists is not told to strangers.
+    A target without an object name stands for the container's listing. A read must then use the
+    same snapshot, and a write `at_commit`. Raises SwiftError 401 or 403, also for a missing
+    container that the caller may not know about.
     """
-    require_covered(call, where, method)
+    require_covered(call, target.where, method)
     if call.scope is not None:
-        _authorise_in_scope(call, call.scope, where, write=method not in READS)
-    await _require(call, action_of(where, method, version_id), where, version_id)
+        _authorise_in_scope(call, call.scope, target.where, write=method not in READS)
+    await authorise_signed(call, target, method)
 
 
-async def authorise_signed(call: Call, where: ObjectName, method: str) -> None:
+async def authorise_signed(call: Call, target: Snapshot, method: str) -> None:
     """Let pass who has a signature for this, as far as the container's rules let the account that signs. Raises SwiftError."""
-    await _require(call, action_of(where, method), where)
+    if method in READS:
+        await _require(call, action_of(target, method), target)
+        return
+    await _require_until_commit(call, action_of(target, method), target)
+    if method in WRITES and any(header in call.headers for header in EXPIRY_HEADERS):
+        await authorise_expiry(call, target)
 
 
-def action_of(where: ObjectName, method: str, version_id: bytes | None = None) -> str:
+async def authorise_expiry(call: Call, target: Snapshot) -> None:
+    """Require s3:DeleteObject, because an expiry is a scheduled deletion. Raises SwiftError."""
+    await _require_until_commit(call, "s3:DeleteObject", target)
+
+
+def action_of(target: Snapshot, method: str) -> str:
     """What a request for an object, or for the listing of a container, is to the container's rules."""
-    if not where.name:
+    if not target.where.name:
         return LIST
-    of_version = "" if version_id is None else "Version"
+    of_version = "" if target.version_id is None else "Version"
     if method in READS:
         return "s3:GetObject" + of_version
     return "s3:DeleteObject" + of_version if method == "DELETE" else "s3:PutObject"
 
 
 def at_commit(call: Call, where: ObjectName, check: Check | None = None) -> Check | None:
-    """The condition of a change of an object: `check`, and that a stranger may still make it when it takes effect."""
-    answer = call.answers.get(where)
-    return check if answer is None else answer.at_commit(check, lambda: denied(call))
+    """Return the condition of a write: its permissions hold for the record, and so does `check`."""
+    answers = call.answers.get(where)
+    return with_reauthorization(answers, check, lambda: denied(call)) if answers else check
 
 
-async def may_copy_tags(
-    call: Call, source: ObjectName, version_id: bytes | None, target: ObjectName
-) -> bool:
-    """Whether the caller may read the tags of the other dialect there and write them here."""
-    read = "s3:GetObjectTagging" if version_id is None else "s3:GetObjectVersionTagging"
-    answers = dict(call.answers)  # of the copy itself
+async def may_copy_tags(call: Call, source: Snapshot) -> bool:
+    """Return True if the caller may read the source's S3 tags and set the addressed object's."""
+    read = "s3:GetObjectTagging" if source.version_id is None else "s3:GetObjectVersionTagging"
     try:
-        await _require(call, read, source, version_id)
-        await _require(call, "s3:PutObjectTagging", target)
+        await _require(call, read, source)
+        await _require_until_commit(call, "s3:PutObjectTagging", call.snapshot())
     except SwiftError:
         return False
-    finally:
-        call.answers.clear()
-        call.answers.update(answers)
+    return True
+
+
+async def may_expire(call: Call) -> bool:
+    """Return True if the caller may set an expiry on the addressed object."""
+    try:
+        await authorise_expiry(call, call.snapshot())
+    except SwiftError:
+        return False
     return True
 
 
@@ -254,14 +272,14 @@ async def authorise_end(call: Call, container: str) -> None:
     """Let the caller delete a container that a bulk deletion names. Raises SwiftError 401 or 403."""
     where = ObjectName(call.account, container, "")
     require_covered(call, where, "DELETE")
-    await _require(call, "s3:DeleteBucket", where)
+    await _require(call, "s3:DeleteBucket", Snapshot(call.store, where))
 
 
 async def _authorise_change(call: Call) -> None:
     """Container PUT, POST and DELETE: by who may write in the account, and by whom a policy lets change all that is asked for."""
-    where = call.where
+    container = call.snapshot()
     if call.method == "DELETE":
-        await _require(call, "s3:DeleteBucket", where)
+        await _require(call, "s3:DeleteBucket", container)
         return
     wanted = settings.actions_of(call.headers)
     if not await _may_in_account(call, call.account, write=True):
@@ -269,7 +287,7 @@ async def _authorise_change(call: Call) -> None:
             raise denied(call)
         call.shares = True
     for action in wanted:
-        await _require(call, action, where)
+        await _require(call, action, container)
 
 
 async def _may_in_account(call: Call, account: str, *, write: bool) -> bool:
@@ -285,42 +303,50 @@ async def _may_in_account(call: Call, account: str, *, write: bool) -> bool:
     return granted.write if write else granted.read
 
 
-async def _require(
-    call: Call, action: str, where: ObjectName, version_id: bytes | None = None
-) -> None:
-    """Raise SwiftError 401 or 403 unless the caller may do an action to an object or a container."""
-    account, container = where.account, where.container
+async def _require_until_commit(call: Call, action: str, target: Snapshot) -> None:
+    answers = await _require(call, action, target)
+    if pending := [answer for answer in answers if answer.depends_on_object]:
+        call.answers.setdefault(target.where, []).extend(pending)
+
+
+async def _require(call: Call, action: str, target: Snapshot) -> list[Answer]:
+    """Authorize an action on an object or a container, and return the answers that allow it.
+
+    Raises SwiftError 401 or 403.
+    """
+    account, container = target.where.account, target.where.container
     is_write = not actions.reads(action)
     may = await _may_in_account(call, account, write=is_write)
     try:
         attributes = await call.store.container_attributes(account, container)
     except Refused:  # it is missing, or cannot be: told to who may know
         if may:
-            return
+            return []
         raise denied(call) from None
     if container == call.container and account == call.account:
         call.settings = attributes
     if may and not is_bound(attributes):
-        return
+        return []
     place = Place(account, attributes)
 
     async def asked(identity: Identity) -> Answer:
         asker = Asker(
             identity,
             call.header(b"referer") or "",
-            lambda: _context(call, where, version_id),
+            lambda: _context(call, action, target),
             call.site.accounts,
         )
-        return await ask(call.store, asker, action, place, container, where.name, version_id)
+        return await ask(call.store, asker, action, place, target)
 
     member = Identity("", account, operator=is_write)  # whom the account lets act for it
     answer = await asked(member if call.scope is not None else _known(call, account))
-    if not answer.allowed and may and not answer.verdict.final:
-        answer = await asked(member)
-    if not answer.allowed:
-        raise denied(call)
-    if is_write and where.name:
-        call.answers[where] = answer
+    if answer.allowed:
+        return [answer]
+    if may and not answer.verdict.final:
+        as_member = await asked(member)
+        if as_member.allowed:
+            return [answer._replace(by_fallback=True), as_member]
+    raise denied(call)
 
 
 def _known(call: Call, account: str) -> Identity:
@@ -329,14 +355,14 @@ def _known(call: Call, account: str) -> Identity:
     return identity if account.startswith(ACCOUNT_PREFIX) else identity._replace(admin=False)
 
 
-def _context(
-    call: Call, where: ObjectName, version_id: bytes | None
-) -> Mapping[str, Sequence[str]]:
+def _context(call: Call, action: str, target: Snapshot) -> Mapping[str, Sequence[str]]:
     """What conditions of a policy may ask of the request. No header of S3's means anything here, so none counts; what is said in Swift's way does."""
+    where, version_id = target.where, target.version_id
     found = context_of(
         call.now_us,
         call.request.peer,
         is_secure=call.request.site.startswith("https:"),
+        tls_version=call.request.tls_version,
         referer=call.header(b"referer"),
         user_agent=call.header(b"user-agent"),
     )
@@ -346,6 +372,10 @@ def _context(
         found |= LISTING_UNKNOWN
     if version_id is not None:
         found["s3:versionid"] = (shown(version_id),)
+    if action == "s3:PutObject":
+        found |= write_context(_write_conditions(call, where, "PUT"), creates_object=True)
+    elif action.startswith("s3:DeleteObject"):
+        found |= write_context(_write_conditions(call, where, "DELETE"), creates_object=None)
     source = _copied(call)
     if source:
         found["s3:x-amz-copy-source"] = (source, "/" + source)  # policies are written either way
@@ -353,6 +383,14 @@ def _context(
         found["s3:authtype"] = ("POST" if call.method == "POST" else "REST-QUERY-STRING",)
         found["s3:signatureage"] = (UNKNOWN,)
     return found
+
+
+def _write_conditions(call: Call, where: ObjectName, method: str) -> Mapping[bytes, bytes]:
+    """Return the request headers if their If-Match and If-None-Match guard this write."""
+    is_bulk = "extract-archive" in call.params or "bulk-delete" in call.params
+    with_segments = method == "DELETE" and call.params.get("multipart-manifest") == "delete"
+    guarded = call.method == method and where == call.where and not (is_bulk or with_segments)
+    return call.headers if guarded else {}
 
 
 def _listing_told(params: Mapping[str, str]) -> dict[str, tuple[str, ...]]:
@@ -386,7 +424,7 @@ def _authorise_in_scope(
 def reader(call: Call) -> Permit:
     """The caller's rights, for reading the segments and targets that an object names."""
 
-    async def permit(where: ObjectName, version_id: bytes | None = None) -> None:
-        await authorise_in(call, where, "GET", version_id)
+    async def permit(target: Snapshot) -> None:
+        await authorise_in(call, target, "GET")
 
     return permit

@@ -14,8 +14,9 @@ from core import limits
 from core.errors import NotFound, RingstackError
 from core.http import Response
 from proxy.large import SLO
+from proxy.snapshot import Snapshot
 from proxy.store.record import ObjectName
-from proxy.swift import slo, unpack
+from proxy.swift import slo, unpack, version
 from proxy.swift.accept import PLAIN
 from proxy.swift.auth import at_commit, authorise_end, authorise_in, denied
 from proxy.swift.call import Call
@@ -98,8 +99,10 @@ async def _delete_one(call: Call, path: str, tally: Tally) -> None:
             raise SwiftError(412, BAD_NAME)
         if name:
             where = ObjectName(call.account, container, name)
-            await authorise_in(call, where, "DELETE")
-            await call.store.delete_object(where, check=at_commit(call, where))
+            await authorise_in(call, Snapshot(call.store, where), "DELETE")
+            settings = await call.store.container_attributes(call.account, container)
+            check = version.existing(settings, at_commit(call, where))
+            await call.store.delete_object(where, check=check)
         else:
             await authorise_end(call, container)
             await call.store.delete_container(call.account, container)
@@ -121,7 +124,7 @@ async def _delete_large(call: Call) -> Report:
     tally = Tally(BULK_FAILURES_MAX)
     own = f"/{call.container}/{call.name}"
     try:
-        found = await call.store.get_object(call.where)
+        found = await call.snapshot().read()
     except NotFound:
         tally.missing += 1
         return tally.deletes()
@@ -130,6 +133,8 @@ async def _delete_large(call: Call) -> Report:
         fields["Response Status"] = status_line(400)
         fields["Response Body"] = ""
         return fields, [(quoted(own), "Not an SLO manifest")]
+    if SLO in found.record.attributes:  # The report names segments, which reveals the manifest.
+        await authorise_in(call, call.snapshot(), "GET")
     names = await slo.all_segments(call, found)
     await delete_names(call, names[:-1], tally)
     await delete_names(call, names[-1:], tally)

@@ -7,6 +7,7 @@ parsed. Handlers take a `Call` and return a `Response`; nothing else is passed a
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 from core.env import Env
 from core.http import Request
@@ -14,6 +15,7 @@ from proxy.accounts import Accounts
 from proxy.authorisation import Answer
 from proxy.identity import Identity
 from proxy.quota import Quotas
+from proxy.snapshot import Snapshot
 from proxy.store.port import Store
 from proxy.store.record import ObjectName
 from proxy.swift.account_acl import Grant
@@ -38,10 +40,18 @@ class Site:
         return str(policy_id)
 
 
+class SignedPrefix(NamedTuple):
+    """The prefix of a temporary URL, and the query string that passes its signature on."""
+
+    prefix: str
+    query: str
+
+
 class Call:
     """A parsed request. `owner` is set once the caller proved to own the account."""
 
     __slots__ = (
+        "_snapshot",
         "account",
         "answers",
         "container",
@@ -58,6 +68,7 @@ class Call:
         "scope",
         "settings",
         "shares",
+        "signed_prefix",
         "site",
         "store",
     )
@@ -77,20 +88,28 @@ class Call:
         self.owner = False
         # What a temporary URL opens instead of a token: an account, and one container of it or all
         self.scope: tuple[str, str] | None = None
+        self.signed_prefix: SignedPrefix | None = None
         # A policy of the container lets others than its account's people change who may use it
         self.shares = False
         # Attributes of the container in the path, at most a second old, once it was asked who may use it
         self.settings: Mapping[str, str] = EMPTY
         self.grants: dict[str, Grant] = {}  # what ACLs of accounts give the caller
-        self.answers: dict[
-            ObjectName, Answer
-        ] = {}  # of rules, where more than a role had to allow a change
+        # Permissions to check again when a change of the object commits
+        self.answers: dict[ObjectName, list[Answer]] = {}
+        self._snapshot: Snapshot | None = None
         self.now_us = site.env.wall_us()
 
     @property
     def where(self) -> ObjectName:
         """The object that the path names."""
         return ObjectName(self.account, self.container, self.name)
+
+    def snapshot(self, version_id: bytes | None = None) -> Snapshot:
+        """Return the addressed object or version; authorization and the handler share this read."""
+        known, where = self._snapshot, self.where
+        if known is None or known.version_id != version_id or known.where != where:
+            known = self._snapshot = Snapshot(self.store, where, version_id)
+        return known
 
     def header(self, name: bytes) -> str | None:
         """A header as text; bytes that are no UTF-8 are read as Latin-1. None when absent."""

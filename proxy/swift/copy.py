@@ -14,10 +14,11 @@ from core import limits
 from core.errors import PreconditionFailed
 from core.http import Response
 from proxy.large import DLO, LINK, LINK_ACCOUNT, SLO, LargeObject, open_large
+from proxy.snapshot import Snapshot
 from proxy.store.decision import unchanged
 from proxy.store.record import BodyDigest, Draft, Found, ObjectName
 from proxy.swift import assembled, condition, draft, manifest, metadata, ranges, slo, symlink
-from proxy.swift.auth import at_commit, authorise_in, may_copy_tags, owns, reader
+from proxy.swift.auth import at_commit, authorise_in, may_copy_tags, may_expire, owns, reader
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.names import check_account_header, check_object, quoted, split_pair
@@ -40,7 +41,7 @@ async def copy(call: Call) -> Response:
     container, name = split_pair(destination, "Destination")
     source = call.where
     found = await _source(call, source)
-    await authorise_in(call, ObjectName(account, container, name), "PUT")
+    await authorise_in(call, Snapshot(call.store, ObjectName(account, container, name)), "PUT")
     call.account, call.container, call.name = account, container, name
     call.owner = call.identity is not None and owns(call.identity, account)
     return await _copy(call, source, found)
@@ -61,8 +62,9 @@ async def put_copy(call: Call) -> Response:
 
 async def _source(call: Call, where: ObjectName) -> Found:
     """The source, or the version of it that `version-id` names, if the caller may read it; it is looked at before the destination is."""
-    await authorise_in(call, where, "GET", version_of(call.params))
-    return await find(call, where)
+    snapshot = Snapshot(call.store, where, version_of(call.params))
+    await authorise_in(call, snapshot, "GET")
+    return await find(call, snapshot)
 
 
 async def _copy(call: Call, where: ObjectName, found: Found) -> Response:
@@ -73,7 +75,7 @@ async def _copy(call: Call, where: ObjectName, found: Found) -> Response:
         except PreconditionFailed as error:
             if error.code != "SourceChanged":
                 raise
-            found = await find(call, where)
+            found = await _source(call, where)
     raise SwiftError(409, "The source keeps changing while it is copied.")
 
 
@@ -85,8 +87,10 @@ async def _copy_found(call: Call, where: ObjectName, found: Found) -> Response:
     plan = _plan(call, found, keep_dlo=manifest_only)
     if TAGS in plan.attributes:
         version_id = version_of(call.params) if found.where == where else None
-        if not await may_copy_tags(call, found.where, version_id, call.where):
+        if not await may_copy_tags(call, Snapshot(call.store, found.where, version_id, found)):
             del plan.attributes[TAGS]
+    if plan.expires_s and not await may_expire(call):
+        plan = plan._replace(expires_s=0)  # Inherited; an explicit expiry was already rejected.
     if manifest_only and SLO in found.record.attributes:
         response = await _copy_manifest(call, found, plan)
     else:

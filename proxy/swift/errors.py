@@ -92,7 +92,8 @@ def explanation(status: int) -> str:
 def status_page(status: int, headers: Headers = ()) -> Response:
     """The standard page of a status."""
     body = f"<html><h1>{title(status)}</h1><p>{EXPLANATIONS.get(status, '')}</p></html>"
-    return Response(status, [HTML, *headers], body.encode())
+    has_type = any(name == "Content-Type" for name, _ in headers)
+    return Response(status, [*headers] if has_type else [HTML, *headers], body.encode())
 
 
 def status_of(error: RingstackError) -> int:

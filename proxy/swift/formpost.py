@@ -15,9 +15,10 @@ from urllib.parse import quote
 from core import limits
 from core.errors import Refused, RingstackError
 from core.http import BodyTruncated, Response
+from proxy.snapshot import Snapshot
 from proxy.store.record import BodyDigest, Draft, ObjectName
 from proxy.swift import draft, metadata, tempurl
-from proxy.swift.auth import authorise_signed
+from proxy.swift.auth import at_commit, authorise_expiry, authorise_signed
 from proxy.swift.call import Call
 from proxy.swift.errors import TEXT, SwiftError, status_line, status_of
 from proxy.swift.form import Form, Part, boundary_of
@@ -142,7 +143,10 @@ async def _store(call: Call, form: Form, part: Part, fields: Mapping[str, str]) 
     )
     where = ObjectName(call.account, call.container, name)
     call.scope = (call.account, call.container)
-    await authorise_signed(call, where, "PUT")
+    target = Snapshot(call.store, where)
+    await authorise_signed(call, target, "PUT")
+    if plan.expires_s:
+        await authorise_expiry(call, target)
     left = await check_quota(call, call.account, call.container, None)
     size_max = size_max if left is None else min(size_max, left)
 
@@ -150,7 +154,9 @@ async def _store(call: Call, form: Form, part: Part, fields: Mapping[str, str]) 
         del digest
         return plan
 
-    await call.store.put_object(where, _capped(form, size_max), finish)
+    await call.store.put_object(
+        where, _capped(form, size_max), finish, check=at_commit(call, where)
+    )
 
 
 def _headers(part: Part, fields: Mapping[str, str]) -> dict[bytes, bytes]:

@@ -14,8 +14,10 @@ from core import limits
 from core.errors import NotFound
 from core.http import Response
 from proxy.large import LINK, listed_etag
+from proxy.store.lock import BUCKET as LOCKING
 from proxy.store.port import Check
 from proxy.store.record import BodyDigest, Draft, Found, ObjectRecord
+from proxy.store.versions import ATTRIBUTE as VERSIONING
 from proxy.swift import (
     assembled,
     bulk,
@@ -35,6 +37,11 @@ from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.names import check_object
 from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date, x_timestamp
+
+MANIFEST_IS_FIXED = (
+    "POST cannot add, change or remove X-Object-Manifest in a versioned container, because that "
+    "changes the content of a stored version. Repeat the current value, or PUT a new version."
+)
 
 # -- headers -----------------------------------------------------------------------------------
 
@@ -70,8 +77,10 @@ def created(found: Found, etag: str) -> Response:
 
 async def get(call: Call) -> Response:
     """GET and HEAD."""
-    where = call.where
-    found = await (version.find(call, where) if call.params else call.store.get_object(where))
+    if call.params:
+        found = await version.find(call, call.snapshot(versioning.version_of(call.params)))
+    else:
+        found = await call.snapshot().read()
     record = found.record
     attributes = record.attributes
     of_version = versioning.headers_of(record, call.settings)
@@ -186,6 +195,12 @@ async def post(call: Call) -> Response:
     def change(record: ObjectRecord) -> Draft:
         if check is not None:
             check(record)
+        is_version = record.versions is not None or VERSIONING in call.settings
+        changes_content = attributes.get(draft.DLO) != record.attributes.get(draft.DLO)
+        # In a bucket with object lock, the store rejects a new manifest with a specific error.
+        is_rejected_below = LOCKING in call.settings and draft.DLO in attributes
+        if is_version and changes_content and not is_rejected_below:
+            raise SwiftError(409, MANIFEST_IS_FIXED)
         kept = {key: value for key, value in record.attributes.items() if keeps(key)}
         return Draft(
             content_type or record.content_type,
@@ -196,7 +211,7 @@ async def post(call: Call) -> Response:
             parts=record.parts,
         )
 
-    found = await call.store.update_object(call.where, change)
+    found = await call.store.update_object(call.where, change, unless_locked=True)
     if LINK in found.record.attributes:
         raise symlink.redirect(call, found.record.attributes)
     return Response(202, [HTML], b"<html><h1>Accepted</h1></html>")
@@ -218,7 +233,9 @@ async def delete(call: Call) -> Response:
     if call.params.get(versioning.PARAMETER):
         return await version.delete(call, check)
     try:
-        marker = await call.store.delete_object(call.where, check=version.existing(call, check))
+        marker = await call.store.delete_object(
+            call.where, check=version.existing(call.settings, check)
+        )
     except NotFound:
         raise SwiftError(404) from None
     return Response(204, [HTML, *([] if marker is None else versioning.headers_of(marker))])

@@ -13,11 +13,19 @@ from collections.abc import AsyncIterator, Sequence
 
 from core.errors import NotFound, RingstackError
 from core.http import Response
-from proxy.large import SLO, LargeObject, Segment, encode_manifest, etag_of, open_large
+from proxy.large import (
+    SLO,
+    LargeObject,
+    Segment,
+    encode_manifest,
+    etag_of,
+    open_large,
+    read_permitted,
+)
 from proxy.store.record import BodyDigest, Draft, Found, ObjectName
 from proxy.swift import condition, draft, manifest, metadata, ranges
 from proxy.swift.accept import report_type
-from proxy.swift.auth import at_commit, authorise_in, reader
+from proxy.swift.auth import at_commit, reader
 from proxy.swift.call import Call
 from proxy.swift.errors import (
     HTML,
@@ -134,8 +142,7 @@ async def look_up(
         where = ObjectName(call.account, *path)
         async with gate:
             try:
-                await authorise_in(call, where, "GET")
-                return await call.store.get_object(where)
+                return await read_permitted(call.store, where, reader(call))
             except RingstackError as error:
                 return error
 
@@ -216,8 +223,9 @@ async def _collect(call: Call, found: Found, paths: dict[str, None], depth: int)
                 continue
             if segment.sub_slo:
                 container, _, name = segment.name[1:].partition("/")
+                where = ObjectName(call.account, container, name)
                 try:
-                    inner = await call.store.get_object(ObjectName(call.account, container, name))
+                    inner = await read_permitted(call.store, where, reader(call))
                 except NotFound:
                     paths[segment.name] = None
                     continue

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from core import limits
 from core.errors import NotFound, Refused
 from core.http import Response
+from proxy.snapshot import Snapshot
 from proxy.store.record import ListQuery, ObjectName
 from proxy.swift import object as objects
 from proxy.swift import web_listing
@@ -73,7 +74,8 @@ async def _container(call: Call, plain: Plain) -> Response:
             raise SwiftError(404)
         return await plain(call)
     try:
-        await authorise_in(call, ObjectName(call.account, call.container, web.index_name), "GET")
+        index = ObjectName(call.account, call.container, web.index_name)
+        await authorise_in(call, Snapshot(call.store, index), "GET")
     except SwiftError as error:
         return await _failed(call, web, error)
     if not call.request.path.endswith("/"):
@@ -94,15 +96,18 @@ def _asked(call: Call, target: Target, params: Mapping[str, str]) -> Call:
     """What a page consists of, as if it had been asked for by itself."""
     asked = Call(call.site, call.request, target, params)
     asked.identity, asked.owner = call.identity, call.owner
+    asked.scope = call.scope
     return asked
 
 
 async def _page(call: Call, name: str, *, whole: bool = False) -> Response | None:
     """An object of the container, None when it is missing. `whole`: whatever conditions and ranges the request has."""
+    if call.signed_prefix is not None and not name.startswith(call.signed_prefix.prefix):
+        return None
     asked = _asked(call, Target(call.account, call.container, name), EMPTY)
     if whole:
         asked.headers = {}
-    await authorise_in(asked, asked.where, "GET")
+    await authorise_in(asked, asked.snapshot(), "GET")
     try:
         return await objects.get(asked)
     except NotFound:
@@ -117,7 +122,7 @@ async def _listing(call: Call, web: Web, prefix: str) -> Response:
             raise SwiftError(404)
         shown = Target(call.account, call.container, "")
         asked = _asked(call, shown, {"prefix": prefix, "delimiter": "/"})
-        await authorise_in(asked, asked.where, "GET")
+        await authorise_in(asked, asked.snapshot(), "GET")
         limit = limits.LISTING_LIMIT_MAX if is_named else 1
         query = ListQuery(prefix=prefix, delimiter="/", limit=limit)
         found = await call.store.list_objects(call.account, call.container, query)
@@ -128,7 +133,8 @@ async def _listing(call: Call, web: Web, prefix: str) -> Response:
     if not is_named:
         return _with_slash(call)
     path = f"/v1/{call.account}/{call.container}"
-    body = web_listing.render(web, path, prefix, found.rows)
+    root, link_query = call.signed_prefix or ("", "")
+    body = web_listing.render(web, path, prefix, found.rows, root=root, query=link_query)
     headers = [HTML, web_listing.POLICY]
     if call.method == "HEAD":
         return Response(200, headers, length=len(body))

@@ -22,6 +22,7 @@ from proxy.large import (
     check_pin,
     follow,
     listed_etag,
+    read_permitted,
 )
 from proxy.store.record import BodyDigest, Draft, Found, ObjectName
 from proxy.swift import condition, draft
@@ -29,6 +30,7 @@ from proxy.swift.auth import at_commit, reader
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.names import check_account_header, check_object, decode, quoted
+from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date
 from proxy.swift.versioning import headers_of
 
@@ -94,6 +96,7 @@ async def put(call: Call) -> Response:
     def finish(digest: BodyDigest) -> Draft:
         return Draft(content_type, attributes, plan.expires_s, etag=digest.md5 + LINK_SUFFIX)
 
+    await check_quota(call, call.account, call.container, 0)
     check = at_commit(call, call.where, condition.write_check(call.headers))
     stored = await call.store.put_object(call.where, _nothing(), finish, check=check)
     etag = listed_etag(stored.record.etag)
@@ -109,10 +112,9 @@ async def _nothing() -> AsyncIterator[bytes]:
 async def _pin(call: Call, target: Target) -> Found:
     """The target of a static link, which must exist and have the etag it is pinned to."""
     where = target.where
-    await reader(call)(where)
     location = [("Content-Location", location_of(where))]
     try:
-        found = await call.store.get_object(where)
+        found = await read_permitted(call.store, where, reader(call))
     except NotFound:
         raise SwiftError(409, "X-Symlink-Target does not exist", headers=location) from None
     try:

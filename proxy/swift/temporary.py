@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable
 
 from core.errors import NotFound, RingstackError
 from core.http import Response
-from proxy.swift import tempurl
-from proxy.swift.auth import authorise_signed, unauthorized
-from proxy.swift.call import Call
+from proxy.swift import static_web, tempurl
+from proxy.swift.auth import READS, authorise_signed, unauthorized
+from proxy.swift.call import Call, SignedPrefix
 from proxy.swift.errors import SwiftError, response_of
 from proxy.swift.names import Target
 from proxy.swift.timestamp import http_date
@@ -50,12 +50,24 @@ async def serve(call: Call, handler: Handler | None) -> Response:
         raise SwiftError(400, f"The parameter {PARAMETER!r} is not allowed in a tempurl")
     call.identity, call.owner = None, False
     call.scope = (call.account, "" if scope == "account" else call.container)
-    call.params = {}
-    await authorise_signed(call, call.where, call.method)
+    params, call.params = call.params, {}
+
+    async def plain(request: Call) -> Response:
+        if not request.name:  # The signature covers a container only as a static web page.
+            raise invalid(request)
+        await authorise_signed(request, request.snapshot(), request.method)
+        return await handler(request)
+
     try:
-        response = await handler(call)
+        if ticket.prefix is not None and call.method in READS:
+            call.signed_prefix = SignedPrefix(ticket.prefix, tempurl.link_query(params))
+            response = await static_web.serve(call, plain)
+        else:
+            response = await plain(call)
     except RingstackError as error:
         response = response_of(error)
+    if call.signed_prefix is not None and (not call.name or call.name.endswith("/")):
+        ticket = ticket._replace(inline=True)  # A listing or an index page is not a download.
     if call.method in {"GET", "HEAD"} and response.status < 300:
         expires = http_date(ticket.expires_s * 1_000_000)
         response.headers = tempurl.shown(response.headers, ticket, call.name, expires)

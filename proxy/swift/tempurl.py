@@ -17,7 +17,7 @@ import ipaddress
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime
 from typing import NamedTuple
-from urllib.parse import quote
+from urllib.parse import quote, urlencode
 
 from proxy.swift.names import Target
 
@@ -102,7 +102,8 @@ def _texts(ticket: Ticket, method: str, target: Target) -> Iterator[bytes]:
 
 def in_force(ticket: Ticket, target: Target, *, now_s: float, peer: str) -> bool:
     """Everything but the signature: expiry, prefix and the client's address."""
-    if ticket.expires_s <= now_s or not target.name.strip("/"):
+    is_web_root = bool(target.container) and not target.name and ticket.prefix == ""
+    if ticket.expires_s <= now_s or not (target.name.strip("/") or is_web_root):
         return False
     if ticket.prefix is not None and not target.name.startswith(ticket.prefix):
         return False
@@ -129,6 +130,12 @@ def signed_by(
                 if hmac.compare_digest(actual, ticket.digest):
                     found = found or scope
     return found
+
+
+def link_query(params: Mapping[str, str]) -> str:
+    """Return the query string, with `?`, that passes a prefix signature on to a listing's links."""
+    names = ("temp_url_prefix", "temp_url_expires", "temp_url_sig", "temp_url_ip_range", "inline")
+    return "?" + urlencode({name: params[name] for name in names if name in params}, safe="/")
 
 
 def keys_of(attributes: Mapping[str, str]) -> list[str]:

@@ -12,6 +12,7 @@ from typing import Any
 from core import limits
 from core.errors import NotFound, Refused, RingstackError
 from core.http import BodyTruncated, Response
+from proxy.snapshot import Snapshot
 from proxy.store.record import BodyDigest, Draft, ObjectName
 from proxy.swift import archive, draft, metadata
 from proxy.swift.auth import at_commit, authorise_in, require_owner
@@ -100,7 +101,7 @@ class Unpacker:
         if entry.size > limits.PUT_BYTES_MAX:
             raise SwiftError(413)
         where = ObjectName(call.account, container, name)
-        await authorise_in(call, where, "PUT")
+        await authorise_in(call, Snapshot(call.store, where), "PUT")
         await self._make_container(container)
         await check_quota(call, call.account, container, entry.size)
         plan = self._draft(entry, name)

@@ -5,9 +5,12 @@ They need a container that keeps or has kept versions (400), except for the vers
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+
 from core.errors import NotFound
 from core.http import Response
-from proxy.archive import draft_of
+from proxy.archive import DELETED_TYPE, draft_of
+from proxy.snapshot import Snapshot
 from proxy.store.port import Check
 from proxy.store.record import Found, ObjectName, ObjectRecord
 from proxy.store.versions import ATTRIBUTE, NULL
@@ -20,15 +23,14 @@ from proxy.swift.timestamp import http_date
 from proxy.swift.versioning import shown, version_of
 
 
-async def find(call: Call, where: ObjectName) -> Found:
-    """An object, or the version of it that the request names. Raises NotFound; SwiftError 404 for a deletion."""
-    version_id = version_of(call.params) if call.params else None
-    if version_id is None:
-        return await call.store.get_object(where)
-    await _require_versions(call, where, version_id)
-    found = await call.store.get_object(where, version_id=version_id)
+async def find(call: Call, snapshot: Snapshot) -> Found:
+    """Read an authorized snapshot. Raises NotFound, or SwiftError 404 for a delete marker."""
+    if snapshot.version_id is not None:
+        await _require_versions(call, snapshot.where, snapshot.version_id)
+    found = await snapshot.read()
     if found.record.is_marker:
-        raise SwiftError(404, headers=versioning.headers_of(found.record))
+        headers = [("Content-Type", DELETED_TYPE), *versioning.headers_of(found.record)]
+        raise SwiftError(404, headers=headers)
     return found
 
 
@@ -50,8 +52,9 @@ async def restore(call: Call) -> Response:
     if call.request.body.length != 0 and await call.request.body.read():
         raise SwiftError(400, "PUT version-id requests require a zero byte body")
     where = call.where
-    await authorise_in(call, where, "GET", version_of(call.params))
-    found = await find(call, where)
+    source = Snapshot(call.store, where, version_of(call.params))
+    await authorise_in(call, source, "GET")
+    found = await find(call, source)
     await check_quota(call, call.account, call.container, found.record.body_size)
     check = at_commit(call, where, condition.write_check(call.headers))
     plan = draft_of(found.record)._replace(expires_s=0)  # its time was that of the name
@@ -81,15 +84,15 @@ async def delete(call: Call, check: Check | None) -> Response:
     return Response(204, [HTML, *told])
 
 
-def existing(call: Call, check: Check | None) -> Check | None:
+def existing(container: Mapping[str, str], check: Check | None) -> Check | None:
     """The condition of a deletion that leaves a marker: there is something to delete."""
-    if ATTRIBUTE not in call.settings:
+    if ATTRIBUTE not in container:
         return check
 
     def both(record: ObjectRecord | None) -> None:
         if check is not None:
             check(record)
         if record is None:
-            raise SwiftError(404)
+            raise NotFound("NoSuchObject", "there is no such object")
 
     return both

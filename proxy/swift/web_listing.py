@@ -64,22 +64,29 @@ def web_of(attributes: Mapping[str, str]) -> Web:
     )
 
 
-def render(web: Web, path: str, prefix: str, rows: Iterable[ObjectRow]) -> bytes:
-    """The page of a folder. `path`: decoded, of the container; `prefix`: of the folder, "" or with a slash at its end."""
+def render(
+    web: Web, path: str, prefix: str, rows: Iterable[ObjectRow], *, root: str = "", query: str = ""
+) -> bytes:
+    """The page of a folder. `path`: decoded, of the container; `prefix`: of the folder, "" or with a slash at its end.
+
+    For a temporary URL, `query` is appended to every link, and no link leads above `root`.
+    """
     title = escape(f"Listing of {web.label or path}/{prefix}")
     style = STYLE
     if web.css:
         style = f'<link rel="stylesheet" type="text/css" href="{escape(_css(web.css, prefix))}" />'
     folders, objects = [], []
-    if prefix:
-        folders.append(_row('id="parent" class="item"', "../", "../"))
+    if len(prefix) > len(root):
+        folders.append(_row('id="parent" class="item"', "../" + escape(query), "../"))
     for name, summary in rows:
         label = name[len(prefix) :]
         if summary is None:
-            folders.append(_row('class="item subdir"', _link(label), label))
+            folders.append(_row('class="item subdir"', _link(label, query), label))
         elif label:  # not what marks this very folder
             date = iso_second(summary.modified_us // 1_000_000).rstrip(".").replace("T", " ")
-            objects.append(_row(_kind(summary), _link(label), label, _size(summary.size), date))
+            objects.append(
+                _row(_kind(summary), _link(label, query), label, _size(summary.size), date)
+            )
     lines = [
         "<!DOCTYPE html>",
         f"<html>\n<head>\n<title>{title}</title>\n{style}\n</head>\n<body>",
@@ -99,9 +106,9 @@ def _row(attributes: str, link: str, label: str, size: str = "&nbsp;", date: str
     )
 
 
-def _link(name: str) -> str:
-    """A relative link; a slash in front would lead out of the container."""
-    return ("./" if name.startswith("/") else "") + quote(name)
+def _link(name: str, query: str) -> str:
+    """Return a relative link. The `./` keeps a name with a leading slash inside the container."""
+    return "./" + quote(name) + escape(query)
 
 
 def _css(css: str, prefix: str) -> str:

@@ -8,6 +8,7 @@ import pytest
 
 from authd.accounts import sessions
 from authd.signers import holder_of
+from proxy.access.condition import KEYS
 from tests.iam_site import IamSite, Key, document_of
 from tests.unit.iam.test_iam import code, manager
 
@@ -130,3 +131,18 @@ def test_what_is_signed_for_another_service_opens_nothing(site: IamSite) -> None
     for service in ("s3", "iam", "cloudformation"):
         answer = site.read("GetCallerIdentity", site.send("sts", body, site.root, service))
         assert code(answer) == "SignatureDoesNotMatch"
+
+
+def test_every_condition_key_of_a_trust_policy_has_a_value(site: IamSite) -> None:
+    """AssumeRole has no value for the keys of S3, so a trust policy may not name them."""
+    account = site.aws("GetCallerIdentity")["Account"]
+    for number, key in enumerate(sorted(KEYS - {"aws:referer"})):  # SDKs send no Referer.
+        trust = document_of(
+            Principal={"AWS": account}, Action="sts:AssumeRole", Condition={"Null": {key: "false"}}
+        )
+        created = site.aws("CreateRole", RoleName=f"r{number}", AssumeRolePolicyDocument=trust)
+        if key.startswith("s3:"):
+            assert code(created) == "MalformedPolicyDocument", key
+            continue
+        request = {"RoleArn": created["Role"]["Arn"], "RoleSessionName": "job", "ExternalId": "id"}
+        assert code(site.aws("AssumeRole", **request)) == "", key

@@ -146,7 +146,7 @@ def test_multipart_checksums_are_composite_or_of_the_full_object(s3, bucket, nam
     head = s3.head_object(**upload.where, ChecksumMode="ENABLED")
     assert (head[tag], head["ChecksumType"]) == (want, kind)
     part = s3.head_object(**upload.where, ChecksumMode="ENABLED", PartNumber=2)
-    assert part.get(tag) == (digest(name, tail) if kind == "COMPOSITE" else None)
+    assert (part[tag], part["ChecksumType"]) == (digest(name, tail), kind)
     attributes = s3.get_object_attributes(
         **upload.where, ObjectAttributes=["Checksum", "ObjectParts"], MaxParts=1
     )

@@ -85,7 +85,7 @@ def test_the_size_of_the_pieces_does_not_matter(size):
 
 def test_a_body_cut_at_any_byte_is_incomplete():
     """CVE-2026-49017: a truncated body must end the request, at whatever byte it was cut."""
-    for cut in range(len(UNSIGNED)):
+    for cut in set(range(len(UNSIGNED))) - {len(UNSIGNED) - 2}:  # all but the final empty line
         assert refusal(unsigned(), UNSIGNED[:cut]) == "IncompleteBody"
     assert decode(unsigned(), UNSIGNED) == b"hello world"
 
@@ -95,8 +95,18 @@ def test_a_signed_body_cut_around_any_line_is_incomplete():
     body = b"".join(TRAILER_CHUNKS)
     cuts = {cut for cut in range(len(body)) if not 200 < cut < 65_000 and cut % 3 == 0}
     cuts |= set(range(len(body) - 200, len(body)))
-    for cut in cuts:
+    for cut in cuts - {len(body) - 2}:  # all but the final empty line
         assert refusal(with_trailer(), body[:cut]) == "IncompleteBody"
+
+
+def test_the_final_empty_line_is_optional():
+    """The body is complete once the last chunk and every announced trailer have arrived."""
+    assert decode(unsigned(), UNSIGNED[:-2]) == b"hello world"
+    assert decode(unsigned(4, frozenset()), b"4\r\ntext\r\n0\r\n") == b"text"
+    assert decode(signed(), *CHUNKS[:-1]) == PLAIN
+    assert decode(with_trailer(), *TRAILER_CHUNKS[:-1]) == PLAIN
+    forged = TRAILER_CHUNKS[-2].replace(b":d8", b":00")
+    assert refusal(with_trailer(), *TRAILER_CHUNKS[:-2], forged) == "SignatureDoesNotMatch"
 
 
 @pytest.mark.parametrize("at", [0, 2, 4])

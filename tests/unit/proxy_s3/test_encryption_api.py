@@ -360,7 +360,7 @@ def test_parts_have_the_key_of_their_upload(s3, bucket) -> None:
     """None or another is refused, and so is one for an upload that has none."""
     for asked, sent, wanted in (
         (customer(), {}, ("InvalidRequest", 400)),
-        (customer(), customer(OTHER), ("AccessDenied", 403)),
+        (customer(), customer(OTHER), ("InvalidRequest", 400)),
         ({}, customer(), ("InvalidRequest", 400)),
         ({"ServerSideEncryption": "AES256"}, customer(), ("InvalidRequest", 400)),
     ):

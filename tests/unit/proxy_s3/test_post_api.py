@@ -240,6 +240,10 @@ def test_a_forged_or_expired_policy_is_refused(site, bucket):
         '{"expiration": "2100-01-01T00:00:00Z"}',
         '{"conditions": []}',
         '{"expiration": "soon", "conditions": []}',
+        '{"expiration": "2100-01-01 00:00:00+00:00", "conditions": []}',
+        '{"expiration": "2100-01-01T00:00:00", "conditions": []}',
+        '{"expiration": "2100-01-01", "conditions": []}',
+        '{"expiration": "2100-13-01T00:00:00Z", "conditions": []}',
         '{"expiration": 5, "conditions": []}',
         '{"expiration": "2100-01-01T00:00:00Z", "conditions": {}}',
         "[" * 5000,
@@ -251,10 +255,18 @@ def test_malformed_policies_are_refused(site, bucket, document):
     assert outcome(send(site, bucket, encode(fields))) == (400, "InvalidPolicyDocument")
 
 
+def test_a_policy_must_name_the_bucket(site, bucket):
+    """Otherwise one signed form uploads into every bucket of the account."""
+    fields = signed([{"key": "k"}], [("key", "k")])
+    assert outcome(send(site, bucket, encode(fields))) == (403, "AccessDenied")
+    fields = signed([{"key": "k"}, {"bucket": bucket}], [("key", "k")])
+    assert send(site, bucket, encode(fields)).status == 204
+
+
 def test_reserved_and_hostile_keys_stay_keys(site, s3, bucket):
     """A form's key is as opaque as any: traversal and NUL lead nowhere."""
     for key in ("../../etc/passwd", "%2e%2e/x", "a\\b", "//x"):
-        fields = signed([["starts-with", "$key", ""]], [("key", key)])
+        fields = signed([{"bucket": bucket}, ["starts-with", "$key", ""]], [("key", key)])
         assert send(site, bucket, encode(fields)).status == 204
         assert s3.get_object(Bucket=bucket, Key=key)["Body"].read() == b"content"
     for key, code in (("a\0b", 400), ("", 400), ("k" * 1025, 400)):

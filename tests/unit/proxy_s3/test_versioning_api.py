@@ -104,8 +104,8 @@ def test_suspended_versioning_makes_null_versions(s3, versioned):
     """Which replace each other."""
     kept = put(s3, versioned, b"one")
     s3.put_bucket_versioning(Bucket=versioned, VersioningConfiguration={"Status": "Suspended"})
-    assert put(s3, versioned, b"two") == "null"
-    assert put(s3, versioned, b"three") == "null"
+    for body in (b"two", b"three"):
+        assert "VersionId" not in s3.put_object(Bucket=versioned, Key="k", Body=body)
     assert ids(s3, versioned) == ["null", kept]
     assert s3.delete_object(Bucket=versioned, Key="k")["VersionId"] == "null"
 

@@ -248,7 +248,7 @@ def test_metadata_limits(box):
 
 
 def test_new_metadata_do_not_lift_a_legal_hold(site, swift):
-    """S3 sets it; what a POST replaces is the user's own."""
+    """A version under legal hold rejects POST and keeps the hold."""
     swift("PUT", "c")
     site.run(site.store.update_container(swift.account, "c", {"versioning": "enabled"}))
     swift("PUT", "c", "o", body=b"x")
@@ -258,6 +258,6 @@ def test_new_metadata_do_not_lift_a_legal_hold(site, swift):
         return Draft(record.content_type, {"lock:hold": "ON"}, etag=record.etag)
 
     site.run(site.store.update_object(where, hold))
-    assert swift("POST", "c", "o", headers={"X-Object-Meta-A": "1"}).status == 202
+    assert swift("POST", "c", "o", headers={"X-Object-Meta-A": "1"}).status == 403
     attributes = site.run(site.store.get_object(where)).record.attributes
-    assert attributes == {"lock:hold": "ON", "meta:a": "1"}
+    assert attributes == {"lock:hold": "ON"}

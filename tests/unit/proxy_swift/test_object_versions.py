@@ -210,13 +210,16 @@ def test_large_objects_have_versions(box):
 
 def test_a_post_changes_metadata_and_neither_version_nor_lock(box, site):
     version = put(box, b"one")
-    kept = {"s3:owner": "AUTH_x", "s3:acl": "", "s3:tags": "a=b", "lock:hold": "ON"}
+    kept = {"s3:owner": "AUTH_x", "s3:acl": "", "s3:tags": "a=b"}
     record = site.store._objects
     (where,) = [name for name in record if name.account == box.account]
     record[where].record.attributes.update(kept)
     assert box("POST", "c", "o", headers={"X-Object-Meta-New": "1"}).status == 202
     assert ids(box) == [version]
     assert record[where].record.attributes == {**kept, "meta:new": "1"}
+    record[where].record.attributes["lock:hold"] = "ON"
+    assert box("POST", "c", "o", headers={"X-Object-Meta-New": "2"}).status == 403
+    assert record[where].record.attributes == {**kept, "meta:new": "1", "lock:hold": "ON"}
     assert box("DELETE", "c", "o", query=f"version-id={version}").status == 403
 
 

@@ -71,8 +71,8 @@ def test_listings_show_folders_and_objects(swift, web):
     assert answer.header("content-type") == "text/html; charset=UTF-8"
     assert "<title>Listing of example.org/pictures/</title>" in answer.text
     assert '<a href="../">../</a>' in answer.text
-    assert '<a href="old/">old/</a>' in answer.text
-    assert '<a href="a%20b.png">a b.png</a>' in answer.text
+    assert '<a href="./old/">old/</a>' in answer.text
+    assert '<a href="./a%20b.png">a b.png</a>' in answer.text
     assert "type-text type-html" in answer.text
     assert web("/nothing/").status == 404
     head = web("/pictures/", "HEAD")
@@ -101,7 +101,7 @@ def test_nothing_of_a_name_or_of_the_metadata_is_markup():
         assert markup not in page
     assert '<td class="coldate">1970-01-01 00:00:00</td>' in page
     assert 'href=".//evil.example.org"' in page
-    assert 'href="javascript%3Ax"' in page
+    assert 'href="./javascript%3Ax"' in page
 
 
 def test_a_listing_forbids_itself_every_script(swift, web):
