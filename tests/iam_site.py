@@ -65,6 +65,8 @@ class IamSite(IdentitySite):
         SigV4Auth(Credentials(*key), service or name, "us-east-1").add_auth(signed)
         headers = {n.lower().encode(): str(v).encode() for n, v in signed.headers.items()}
         request = Request("POST", f"/{name}/", "", {b"host": HOST.encode(), **headers})
+        request.peer = "192.0.2.1"
+        request.headers |= {b"user-agent": b"tests", b"referer": b"https://example.org/"}
         request.body.length = len(body)
         request.body.feed(body)
         request.body.finish()

@@ -215,7 +215,7 @@ def _by_owner_or_grant(
 
 
 def _by_initiator(question: Question, upload: Mapping[str, str] | None) -> _Finding:
-    """Let the initiator list and abort an upload (S3 User Guide, "Multipart upload permissions")."""
+    """Let the initiator list and abort an upload, as S3 does by default."""
     account = question.principal.account
     if not account or not question.by_role:
         return _Finding(Verdict(False, "no statement of the policy allows it"))

@@ -35,8 +35,9 @@ class Call:
     """What a handler gets: the request's parts, who sent it, the bucket that it is about, and the store."""
 
     __slots__ = (
-        "_snapshot", "accounts", "answers", "body", "bucket", "classes", "directory", "env", "headers", "identity", "key", "method", "peer", "place", "query", "quotas",
-        "region", "site", "store", "tls_version", "told", "verified",
+        "_snapshot", "accounts", "answers", "body", "bucket", "classes", "directory", "env",
+        "headers", "identity", "key", "method", "peer", "place", "query", "quotas", "region",
+        "site", "store", "tls_version", "told", "verified",
     )  # fmt: skip
 
     def __init__(

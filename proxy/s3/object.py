@@ -257,7 +257,7 @@ async def delete_one(
 
 
 def wants_bypass(call: Call) -> bool:
-    """Return True if the request asks to bypass governance retention."""
+    """Return True if the request has x-amz-bypass-governance-retention: true."""
     return call.headers.get(b"x-amz-bypass-governance-retention", b"").lower() == b"true"
 
 

@@ -51,10 +51,10 @@ async def open_source(call: Call, snapshot: Snapshot) -> Source:
         return Source(call.store, found, None)
 
     async def permit(target: Snapshot) -> None:
-        named = target.where
-        attributes = await call.store.container_attributes(named.account, named.container)
-        place = Place(named.account, attributes)
-        action = "s3:GetObject" if named.name else "s3:ListBucket"
+        where = target.where
+        attributes = await call.store.container_attributes(where.account, where.container)
+        place = Place(where.account, attributes)
+        action = "s3:GetObject" if where.name else "s3:ListBucket"
         if target.version_id is not None:
             action = "s3:GetObjectVersion"
         await require(call, action, place, target)

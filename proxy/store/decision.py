@@ -199,8 +199,8 @@ class Succession(ABC):
         """Return the entry for `history` without the `removed` ids. Raises VersionAside."""
         if NULL in removed:
             history = version_order.flag_null_position(history)
-        kept = [version for version in history if version.version_id not in removed]
-        return self._left(kept, b"" if history[0].version_id in removed else inline)
+        remaining = [version for version in history if version.version_id not in removed]
+        return self._left(remaining, b"" if history[0].version_id in removed else inline)
 
     def _left(self, kept: list[ObjectRecord], inline: bytes) -> NewRecord:
         """The entry of the versions that are left, the newest with all that it has. Raises VersionAside."""
@@ -376,7 +376,7 @@ class Pruning(Succession):
             del self.deleted[0]  # else one that stays would be the object again
         if not self.deleted:
             return None
-        return self._without(found, {one.version_id for one in self.deleted}, current.inline)
+        return self._without(found, {gone.version_id for gone in self.deleted}, current.inline)
 
 
 class Expiry(Succession):

@@ -67,8 +67,9 @@ def web_of(attributes: Mapping[str, str]) -> Web:
 def render(
     web: Web, path: str, prefix: str, rows: Iterable[ObjectRow], *, root: str = "", query: str = ""
 ) -> bytes:
-    """The page of a folder. `path`: decoded, of the container; `prefix`: of the folder, "" or with a slash at its end.
+    """Render the HTML listing of a folder.
 
+    `path` is the container's decoded path. `prefix` is the folder: empty, or ending in a slash.
     For a temporary URL, `query` is appended to every link, and no link leads above `root`.
     """
     title = escape(f"Listing of {web.label or path}/{prefix}")

@@ -136,7 +136,7 @@ def test_what_is_signed_for_another_service_opens_nothing(site: IamSite) -> None
 def test_every_condition_key_of_a_trust_policy_has_a_value(site: IamSite) -> None:
     """AssumeRole has no value for the keys of S3, so a trust policy may not name them."""
     account = site.aws("GetCallerIdentity")["Account"]
-    for number, key in enumerate(sorted(KEYS - {"aws:referer"})):  # SDKs send no Referer.
+    for number, key in enumerate(sorted(KEYS)):
         trust = document_of(
             Principal={"AWS": account}, Action="sts:AssumeRole", Condition={"Null": {key: "false"}}
         )

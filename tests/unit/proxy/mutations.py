@@ -70,10 +70,10 @@ def swift(method, target, headers=None, body=b"", who="owner"):
 
     def send(state: Fixture) -> int:
         path = target() if callable(target) else target.format(version=state.version)
-        given = {"accept": "application/json", **(headers or {})}
-        if "x-delete-at" in given:
-            given["x-delete-at"] = str(int(time.time()) + 60)
-        reply = state.cloud.swift(method, path, given, body() if callable(body) else body, who)
+        sent = {"accept": "application/json", **(headers or {})}
+        if "x-delete-at" in sent:
+            sent["x-delete-at"] = str(int(time.time()) + 60)
+        reply = state.cloud.swift(method, path, sent, body() if callable(body) else body, who)
         if b'"Errors"' in reply.body:
             report = json.loads(reply.body)
             return int((report["Errors"] or [("", report["Response Status"])])[0][1][:3])
@@ -139,6 +139,7 @@ RETENTION = "<Mode>GOVERNANCE</Mode><RetainUntilDate>2090-01-01T00:00:00Z</Retai
 CONTROL = {"x-amz-account-id": OWN}
 TAGS_OF_BUCKET = "v20180820/tags/arn:aws:s3:::bkt"
 MANIFEST = json.dumps([{"path": "/src/a"}]).encode()
+KMS = "<SSE-KMS><KMSKeyArn>alias/aws/s3</KMSKeyArn></SSE-KMS>"
 SSE = "<ApplyServerSideEncryptionByDefault><SSEAlgorithm>AES256</SSEAlgorithm>"
 
 # fmt: off
@@ -174,8 +175,7 @@ S3_OBJECTS = {
         s3("PUT", "bkt/k?legal-hold", body=_xml("LegalHold", "<Status>OFF</Status>"))),
     "encryption": Mutation(
         "UpdateObjectEncryption", "UpdateObjectEncryption",
-        s3("PUT", "bkt/k?encryption",
-           body=_xml("ObjectEncryption", "<SSE-KMS><KMSKeyArn>alias/aws/s3</KMSKeyArn></SSE-KMS>"))),
+        s3("PUT", "bkt/k?encryption", body=_xml("ObjectEncryption", KMS))),
 }
 
 # Operation suffix, subresource, action of PUT, action of DELETE ("-": no such operation), body
@@ -232,7 +232,8 @@ S3_BUCKETS = {
         "DELETE control", "PutBucketTagging", s3("DELETE", TAGS_OF_BUCKET + "?tagKeys=a", CONTROL)),
 }
 for _name, _flag, _put, _remove, _body in _CONFIGURATIONS:
-    S3_BUCKETS[f"put {_flag}"] = Mutation(f"Put{_name}", _put, s3("PUT", f"bkt?{_flag}", body=_body))
+    S3_BUCKETS[f"put {_flag}"] = Mutation(
+        f"Put{_name}", _put, s3("PUT", f"bkt?{_flag}", body=_body))
     if _remove != "-":
         S3_BUCKETS[f"delete {_flag}"] = Mutation(
             f"Delete{_name}", _remove, s3("DELETE", f"bkt?{_flag}"))
@@ -260,8 +261,10 @@ def _swift_writes(extra: dict[str, str]) -> dict[str, Mutation]:
             "POST object", actions, swift("POST", "bkt/k", {"x-object-manifest": "src/a", **extra}),
             versioned=409),
         "slo": put(swift("PUT", "bkt/k?multipart-manifest=put", extra, MANIFEST), versioned=409),
-        "dlo": put(swift("PUT", "bkt/k", {"x-object-manifest": "src/a", **extra}, b"x"), versioned=409),
-        "symlink": put(swift("PUT", "bkt/k", {"x-symlink-target": "src/a", **extra}), versioned=409),
+        "dlo": put(
+            swift("PUT", "bkt/k", {"x-object-manifest": "src/a", **extra}, b"x"), versioned=409),
+        "symlink": put(
+            swift("PUT", "bkt/k", {"x-symlink-target": "src/a", **extra}), versioned=409),
         "extract": put(swift("PUT", "bkt?extract-archive=tar", extra, _tar)),
         "form": Mutation("POST object", actions, _swift_form(**fields), grows=True),
         "temp url put": put(_temp_url("PUT", extra, b"new")),
@@ -271,7 +274,8 @@ def _swift_writes(extra: dict[str, str]) -> dict[str, Mutation]:
 
 SWIFT = {
     **_swift_writes({}),
-    **{f"{name}, delete after": row for name, row in _swift_writes({"x-delete-after": "60"}).items()},
+    **{f"{name}, delete after": row
+       for name, row in _swift_writes({"x-delete-after": "60"}).items()},
     **{f"{name}, delete at": row for name, row in _swift_writes({"x-delete-at": "soon"}).items()},
     "copy of an expiring object": Mutation(
         "COPY object", PUT, swift("COPY", "src/expiring", {"destination": "bkt/k"}), grows=True),

@@ -82,7 +82,7 @@ def test_versioning_keeps_the_content_of_a_version(cloud, name, null_version):
 
 @each_mutation
 @pytest.mark.parametrize("mode", ["stack", "history"])
-def test_an_archive_receives_what_a_write_replaces(cloud, name, mode):
+def test_an_archive_receives_the_replaced_object(cloud, name, mode):
     mutation = MUTATIONS[name]
     state = prepare(cloud, after={"swift:archive": f"{mode}/src"})
     status = mutation.send(state)
