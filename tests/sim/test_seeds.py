@@ -98,13 +98,14 @@ CAUGHT_BY = {
     "damage-is-torn": 5,
     "digest-ignores-versions": 3,
     "index-trusted": 5,
+    "locks-by-own-clock": 39,
     "no-catch-up": 1,
     "no-doubt": 5,
     "series-not-kept": 13,
     "skip-sync": 6,
     "tombstone-early": 6,
     "unconfirmed-refusal": 3,
-    "versions-unfenced": 7,
+    "versions-unfenced": 39,
 }
 
 
