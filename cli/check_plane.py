@@ -25,6 +25,7 @@ from cli.install import install
 from cli.up import free_port, start
 from core.database import Database
 from core.installation import CONFIG, SECRETS, Installation
+from core.parent import PARENT
 from core.real import FAULTS_FILE, FaultsWanted
 from sim.live_nemesis import KILL, PAUSE, LiveNemesis
 
@@ -159,7 +160,7 @@ def process(
     with (installation.logs / f"{module}.log").open("ab") as log:
         started = subprocess.Popen(
             [sys.executable, "-m", module, "--data", str(installation.data), *arguments],
-            env={**os.environ, **more, "RINGSTACK_READY_FD": str(writer)},
+            env={**os.environ, **more, "RINGSTACK_READY_FD": str(writer), PARENT: str(os.getpid())},
             pass_fds=(writer,),
             stdin=subprocess.DEVNULL,
             stdout=log,

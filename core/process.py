@@ -115,7 +115,10 @@ def collect_rarely() -> None:
 def run(main: Callable[[], Awaitable[None]]) -> None:
     """Run a daemon: logs, parent watch, event loop."""
     log.setup()
-    go_with_parent(os.environ.get(PARENT))
+    # The kernel's parent-death signal follows the thread that started this process. A daemon that
+    # an arbitrary program started would stop silently when that thread ends, so it is opt-in.
+    if parent := os.environ.get(PARENT):
+        go_with_parent(parent)
     sys.setswitchinterval(SWITCH_S)
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # of which clients take the most
