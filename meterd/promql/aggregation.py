@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 import numpy as np
 
 from meterd.promql.refusal import QueryRefused
+from meterd.promql.summation import Extended, corrected_sums, to_doubles
 from meterd.promql.text import number_text
 from meterd.promql.vector import (
     NAME,
@@ -45,17 +46,31 @@ def _count(values: Floats, present: Flags) -> Floats:
     return np.asarray(present.sum(0), np.float64)
 
 
+def _extended_sum(values: Floats, present: Flags) -> Extended:
+    terms = np.where(present, values, 0.0)
+    sums = terms.sum(0, dtype=np.longdouble)
+    magnitudes = np.abs(terms).sum(0, dtype=np.longdouble)
+    return corrected_sums(sums, magnitudes, lambda step: terms[:, step])
+
+
 def _sum(values: Floats, present: Flags) -> Floats:
-    return np.asarray(np.where(present, values, 0.0).sum(0))
+    return to_doubles(_extended_sum(values, present))
 
 
 def _average(values: Floats, present: Flags) -> Floats:
-    return np.asarray(_sum(values, present) / np.maximum(present.sum(0), 1))
+    mean = to_doubles(_extended_sum(values, present) / np.maximum(present.sum(0), 1))
+    # Rounding must not move the mean of equal values away from that value.
+    lowest = np.where(present, values, np.inf).min(0)
+    highest = np.where(present, values, -np.inf).max(0)
+    return np.asarray(np.clip(mean, lowest, highest))
 
 
 def _variance(values: Floats, present: Flags) -> Floats:
-    away = values - _average(values, present)
-    return _average(away * away, present)
+    # The second term removes the rounding error of the mean (corrected two-pass algorithm).
+    deviations = values - _average(values, present)
+    bias = _average(deviations, present)
+    squares = _average(deviations * deviations, present)
+    return np.where(np.isinf(squares), squares, np.maximum(squares - bias * bias, 0.0))
 
 
 SIMPLE: Mapping[str, Callable[[Floats, Flags], Floats]] = {
@@ -72,15 +87,15 @@ SIMPLE: Mapping[str, Callable[[Floats, Flags], Floats]] = {
 
 def _quantiles(values: Floats, present: Flags, share: Floats) -> Floats:
     """Of each step, by linear interpolation; what is no number comes first."""
-    known = np.where(np.isnan(values), -np.inf, values)
-    ordered = np.sort(np.where(present, known, np.inf), axis=0)
+    order = np.lexsort((values, ~np.isnan(values), ~present), axis=0)
+    ordered = np.take_along_axis(values, order, 0)
     last = np.maximum(present.sum(0) - 1, 0)
     rank = np.clip(np.nan_to_num(share), 0, 1) * last
     lower = np.floor(rank).astype(np.int64)
     upper = np.minimum(lower + 1, last)
     low, high = (np.take_along_axis(ordered, at[None, :], 0)[0] for at in (lower, upper))
     weight = rank - lower
-    result = low * (1 - weight) + np.where(weight > 0, high * weight, 0.0)
+    result = low * (1 - weight) + high * weight
     result = np.where(share < 0, -np.inf, np.where(share > 1, np.inf, result))
     return np.where(np.isnan(share), np.nan, result)
 
@@ -90,8 +105,7 @@ def _first(rows: Sequence[Row], count: Floats, *, largest: bool) -> list[Row]:
     values, present = _stacked(rows)
     if np.isnan(count).any() or (np.abs(count) > 1 << 62).any():
         raise QueryRefused("Scalar value overflows int64")
-    weight = np.where(np.isnan(values), np.inf, -values if largest else values)
-    order = np.lexsort((weight, ~present), axis=0)
+    order = np.lexsort((-values if largest else values, ~present), axis=0)  # NaN sorts last.
     place = np.empty_like(order)
     np.put_along_axis(place, order, np.arange(len(rows))[:, None], 0)
     kept = present & (place < np.floor(count))

@@ -12,6 +12,7 @@ from typing import NamedTuple
 import numpy as np
 
 from meterd.promql.refusal import QueryRefused
+from meterd.promql.summation import Extended, corrected_sums, to_doubles
 from meterd.promql.vector import Flags, Floats, Times
 
 SAMPLES_MAX = 50_000_000  # that one function looks at, as in Prometheus
@@ -70,13 +71,25 @@ def _reduced(operation: np.ufunc, windows: Windows, values: Floats | None = None
     return np.asarray(result, np.float64), present
 
 
+def _extended_sum(windows: Windows) -> Extended:
+    values, start, end = windows.samples.values, windows.start, windows.end
+    terms = np.append(values, 0.0).astype(np.longdouble)
+    bounds = np.column_stack((start, end)).ravel()
+    sums = np.add.reduceat(terms, bounds)[::2]
+    magnitudes = np.add.reduceat(np.abs(terms), bounds)[::2]
+    return corrected_sums(sums, magnitudes, lambda step: values[start[step] : end[step]])
+
+
 def _sum(windows: Windows) -> Result:
-    return _reduced(np.add, windows)
+    return to_doubles(_extended_sum(windows)), windows.end > windows.start
 
 
 def _average(windows: Windows) -> Result:
-    total, present = _sum(windows)
-    return total / np.maximum(windows.end - windows.start, 1), present
+    mean = to_doubles(_extended_sum(windows) / np.maximum(windows.end - windows.start, 1))
+    # Rounding must not move the mean of equal values away from that value.
+    lowest, present = _reduced(np.minimum, windows)
+    highest, _ = _reduced(np.maximum, windows)
+    return np.clip(mean, lowest, highest), present
 
 
 def _count(windows: Windows) -> Result:
@@ -106,7 +119,8 @@ def _variance(windows: Windows) -> Result:
     result = np.zeros(len(present))
     for step in np.flatnonzero(present):
         part = windows.samples.values[windows.start[step] : windows.end[step]]
-        result[step] = np.mean((part - mean[step]) ** 2)
+        # np.var centers the deviations again, which removes the rounding error of the mean.
+        result[step] = np.var(part - mean[step])
     return result, present
 
 
@@ -174,8 +188,9 @@ def _extrapolated(windows: Windows, *, is_counter: bool, is_rate: bool) -> Resul
     result = values[last] - values[first]
     if is_counter:
         lost = np.where(values[1:] < values[:-1], values[:-1], 0.0)
-        before = np.concatenate(([0.0], np.cumsum(lost)))
-        result = result + before[last] - before[first]
+        # Summed per window: a running total would carry a huge or infinite reset into later ones.
+        bounds = np.column_stack((first, last)).ravel()
+        result = result + np.add.reduceat(np.append(lost, 0.0), bounds)[::2]
     to_start = (times[first] - windows.since) / 1000
     to_end = (windows.until - times[last]) / 1000
     sampled = (times[last] - times[first]) / 1000
@@ -301,6 +316,7 @@ FUNCTIONS: Mapping[str, Callable[..., Result]] = {
 ONE_BY_ONE = frozenset(
     {"deriv", "holt_winters", "predict_linear"}
     | {"quantile_over_time", "stddev_over_time", "stdvar_over_time"}
+    | {"avg_over_time", "sum_over_time"}  # Only the windows in which terms cancel.
 )
 
 
