@@ -188,6 +188,7 @@ UPDATED: dict[str, Check] = {
     key: COMMON[key]
     for key in ("name", "OS-DCF:diskConfig", "accessIPv4", "accessIPv6", "description", "hostname")
 }
+UPDATED_LOCALLY: dict[str, Check] = {**UPDATED, "user_data": nullable(base64_text(USER_DATA_CHARS))}
 
 
 def fit(
