@@ -94,6 +94,8 @@ def received(body: Mapping[str, Any], former: Wanted | None = None) -> Wanted:
     if former is not None:
         cleared = set(body.get("clear_parameters") or ())
         kept = former.environment
+        if given:  # As in Heat, stored values of parameters that the template dropped are unset.
+            cleared |= kept.parameters.keys() - parsed(given).parameters.keys()
         own = {name: one for name, one in kept.parameters.items() if name not in cleared} | own
         environment = msgspec.structs.replace(
             environment,

@@ -39,10 +39,15 @@ async def found(db: Connection, call: Call) -> Row:
         order = table.c.id != name, table.c.owner_id.is_not(None)
         row = await rows.first(db, statement.order_by(*order))
     else:
-        row = await rows.first(db, sa.select(table).where(mine, table.c.id == stack_id))
+        visible = sa.true() if sees_all else mine
+        row = await rows.first(db, sa.select(table).where(visible, table.c.id == stack_id))
         row = None if row is not None and name not in {row["name"], row["id"]} else row
     if row is None:
         raise stacks.absent(name if stack_id is None else f"{name}/{stack_id}")
+    if row["project_id"] != project_id:
+        # Policy and borrowed rights depend on the stack's project, not on the one in the URL.
+        call.variables["project_id"] = row["project_id"]
+        call.allow(of={"project_id": row["project_id"]})
     if row["owner_id"] is not None:
         root = await stacks.get(db, row["root_id"])
         row = stacks.with_files(row, root["wanted"]["files"])
