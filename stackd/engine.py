@@ -11,22 +11,33 @@ from __future__ import annotations
 import contextlib
 import graphlib
 import logging
-from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Iterable, Mapping
 from typing import Any
 
 import sqlalchemy as sa
 
 from core import rows
+from core.database import Connection
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.rows import Row
-from stackd import exports, going_back, restoration, snapshots, stacks
+from stackd import exports, going_back, handover, restoration, retirement, snapshots, stacks
 from stackd.cloudformation import change_sets
 from stackd.expressions import Expressions
 from stackd.fault import ODD, TemplateFault
 from stackd.functions import UNKNOWN
-from stackd.kinds.kind import Kind, NeedsAdmin, Task
-from stackd.kinds.table import check_external, fate, is_broken, kind_of, properties_of
+from stackd.kinds import references
+from stackd.kinds.kind import IN_PLACE, Kind, NeedsAdmin, Task
+from stackd.kinds.nested import Nested
+from stackd.kinds.table import (
+    UnsupportedUpdate,
+    check_external,
+    check_supported,
+    fate,
+    is_broken,
+    kind_of,
+    properties_of,
+)
 from stackd.look import Look, failure
 from stackd.restoration import MARK
 from stackd.rights import admins_of
@@ -39,8 +50,12 @@ from stackd.stacks import (
     CREATE,
     DELETE,
     FAILED,
+    FORMER_NEEDS,
     IN_PROGRESS,
     INIT,
+    NEEDS_UPDATE,
+    REJECTED,
+    RELEASED,
     RESOURCES,
     ROLLBACK,
     ROUNDS,
@@ -55,6 +70,7 @@ from stackd.wanted import Design
 log = logging.getLogger("ringstack.stacks")
 
 ROWS_MAX = 2 * RESOURCES_MAX  # what is replaced is there until all that is new is
+CLEAN_UP = "CLEAN_UP"  # In-memory action of a nested stack that has retired resources to delete.
 TOO_MANY = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
 
 
@@ -81,6 +97,10 @@ async def advance(service: Service, root_id: str) -> bool | None:
 
 class Change(Look):
     """Towards what a stack is to be: made, updated, taken back or removed."""
+
+    def __init__(self, service: Service, stack: Row) -> None:
+        super().__init__(service, stack)
+        self._retired = defaultdict[str, list[Row]](list)  # By resource name, oldest first.
 
     async def act(self, held: list[Row]) -> None:
         """See after what has begun, then begin what can begin."""
@@ -113,11 +133,10 @@ class Change(Look):
         design = await self.offload(stacks.design_of, self._stack)
         revision = self._stack["revision"]
         current = {row["name"]: row for row in held if not row["replaced"]}
-        failed = [
-            row
-            for row in current.values()
-            if row["status"] == FAILED and row["revision"] == revision
-        ]
+        for row in held:
+            if row["replaced"]:
+                self._retired[row["name"]].append(row)
+        failed = _failures(current.values(), revision)
         if failed or self._is_late():
             if self._is_late() or not any(_is_at_it(row, 0) for row in held):
                 await self._fail(failed)
@@ -128,11 +147,61 @@ class Change(Look):
             if not design.resources.keys() <= current.keys():
                 await self._check_size(design)
             await self._in_waves(design, current, settled)
-        elif await self._remove(
-            [row for row in held if row["replaced"] or row["name"] not in design.resources]
-        ):
-            await self._tell_again(design, current)
-            await self._complete(design)
+            return
+        dropped = [row for name, row in current.items() if name not in design.resources]
+        if self._stack["owner_id"] is not None:
+            # A parent can still fail and roll back, so only the root stack deletes resources.
+            if dropped:
+                async with self.writing() as db:
+                    await retirement.retire(db, dropped)
+        elif not await self._clean_up(held, {row["name"] for row in dropped}):
+            return
+        await self._tell_again(design, current)
+        await self._complete(design)
+
+    async def _clean_up(self, resources: list[Row], dropped: set[str]) -> bool:
+        """Delete retired and `dropped` resources, including those of nested stacks.
+
+        A nested stack takes part in the dependency order as a single resource. Returns True once
+        nothing is left to delete.
+        """
+        async with self._service.database.read() as db:
+            pending = await retirement.stacks_to_clean_up(db, self._stack["id"])
+        leaving = []
+        for row in resources:
+            if row["replaced"] or row["name"] in dropped:
+                leaving.append(row)
+            elif isinstance(kind_of(row["kind"], row["name"]), Nested) and (
+                row["physical_id"] in pending or FORMER_NEEDS in row["data"]
+            ):
+                leaving.append({**row, "action": CLEAN_UP})
+        return await self._remove(leaving)
+
+    async def _clean_up_nested(self, row: Row) -> bool:
+        """Advance the cleanup of one nested stack. Return False if the cleanup has failed."""
+        async with self._service.database.read() as db:
+            nested = await stacks.get(db, row["physical_id"])
+            resources = await stacks.resources_of(db, nested["id"])
+        nested = stacks.with_files(nested, self._stack["wanted"]["files"])
+        if not admins_of(self._stack):  # The nested stack may date from an administrator's update.
+            nested["wanted"]["admins"] = ()
+        nested |= {name: self._stack[name] for name in ("begun_us", "timeout_min")}
+        cleanup = NestedCleanup(self._service, nested, self)
+        if await cleanup.run(resources):
+            if FORMER_NEEDS in row["data"]:
+                async with self.writing() as db:
+                    await retirement.forget_former_needs(db, row["id"])
+            row["action"] = "GONE"
+        self._done |= cleanup.made_progress
+        if cleanup.failure:
+            await self._conclude(FAILED, failure(UPDATE, row, cleanup.failure))
+        return not cleanup.failure
+
+    async def commit(self, db: Connection, row: Row) -> None:
+        """End the possibility of a rollback if removing `row` discards state."""
+        kind = kind_of(row["kind"], row["name"])
+        if isinstance(kind, Nested) or not kind.only_waits:
+            await retirement.commit_update(db, self._stack)
 
     async def _check_size(self, design: Design) -> None:
         """Raise TemplateFault when it would be too much with all around and within it; what has been replaced is about to go."""
@@ -175,7 +244,7 @@ class Change(Look):
                     current[row["name"]] = row
                     design.know([row])
                     order.done(row["name"])
-            if self._is_tired() or any(row["status"] == FAILED for row in begun):
+            if self._is_tired() or _failures(begun, revision):
                 return
             design.afresh(Expressions())
 
@@ -203,26 +272,10 @@ class Change(Look):
             if row is not None and row["action"] == INIT and row["physical_id"]:
                 await self._adopt(kind, row, fresh)
                 return
-            is_new = row is None or row["physical_id"] is None
-            if is_new and await self._is_held("pre-create", fresh, row):
-                return
-            if row is not None and _is_half_changed(row) and await self._has_gone(row):
-                return
-            is_same, changes, said = False, dict[str, str](), design.restored(name)
-            if row is not None:
-                live = await drift(design, self._task(row), target)
-                is_same, changes = fate(row, target, properties, live, said)
-            if not is_new and await self._is_held("pre-update", fresh, row):  # changed or not
-                return
-            if not is_new and (action := design.restricted(name, changes, is_same=is_same)):
-                text = f"ResourceActionRestricted: {action} is restricted for resource."
-                raise Refused("ResourceActionRestricted", text)
-            if row is not None and is_same:
-                owed = said if restoration.is_owed(said, row) else {}
-                await self._update(kind, row, fresh, changes, owed)
-            elif row is None or await self._gives_room(row):
-                fresh["data"] = {MARK: design.restoring["mark"]} if design.restoring else {}
-                await self._create(kind, fresh, row, restoration.made_of(said, properties))
+            if self._stack["action"] == ADOPT:
+                fresh["action"] = ADOPT
+                raise Refused("NotFound", handover.NO_RESOURCE_ID)
+            await self._create_or_update(design, kind, fresh, row)
         except NotFound as error:
             if row is None or not await self._has_gone(row):
                 await self._refused(fresh, row, error.message)
@@ -233,6 +286,73 @@ class Change(Look):
         except ODD as error:  # lists and maps in properties are as their users write them
             log.warning("%s of %s: %r", name, self._stack["name"], error)
             await self._refused(fresh, row, f"its properties are not of the form that {target} has")
+
+    async def _create_or_update(
+        self, design: Design, kind: Kind, fresh: Row, row: Row | None
+    ) -> None:
+        """Start the action that turns the current resource `row` into the definition `fresh`."""
+        name, target, properties = fresh["name"], fresh["kind"], fresh["properties"]
+        restored = design.restored(name)
+        if row is None or row["physical_id"] is None:
+            if not await self._is_held("pre-create", fresh, row):
+                await self._replace(design, kind, fresh, row)
+            return
+        if _is_half_changed(row) and await self._has_gone(row):
+            return
+        task = self._task(row)
+        live = await drift(design, task, target)
+        live = await references.unchanged(task, target, properties) | live
+        is_same, changes = fate(row, target, properties, live, restored)
+        if await self._is_held("pre-update", fresh, row):  # changed or not
+            return
+        if action := design.restricted(name, changes, is_same=is_same):
+            reason = f"ResourceActionRestricted: {action} is restricted for resource."
+            await self._reject(row, reason)
+            return
+        if not is_same:
+            await self._replace(design, kind, fresh, row)
+            return
+        try:
+            check_supported(name, fresh["type"], changes, properties)
+        except UnsupportedUpdate as error:
+            await self._reject(row, error.message)
+            return
+        if row["data"].get(RELEASED):
+            if not await self._reclaim_ports(row):
+                return
+            changes = dict.fromkeys(kind.reapplied, IN_PLACE) | changes
+        owed = restored if restoration.is_owed(restored, row) else {}
+        await self._update(kind, row, fresh, changes, owed)
+
+    async def _replace(self, design: Design, kind: Kind, fresh: Row, row: Row | None) -> None:
+        """Put a matching retired resource in the place of `row`, or else create a new one."""
+        restored = design.restored(fresh["name"])
+        retired = self._retired[fresh["name"]]
+        match = await retirement.find_reusable(map(self._task, retired), fresh, restored)
+        if match is not None:
+            async with self.writing() as db:
+                await retirement.reinstate(db, await self.current(db, match), row)
+            self._done = True  # The next pass updates it like any other current resource.
+        elif row is None or await self._gives_room(row):
+            fresh["data"] = {MARK: design.restoring["mark"]} if design.restoring else {}
+            await self._create(kind, fresh, row, restoration.made_of(restored, fresh["properties"]))
+
+    async def _reclaim_ports(self, row: Row) -> bool:
+        """Return True once the replacements of `row` have detached the ports that it released."""
+        if reason := await retirement.health_problem(self._task(row)):
+            await self._settle(row, action=CHECK, status=FAILED, reason=reason)
+            return False
+        return all([await self._gives_room(other) for other in self._retired[row["name"]]])
+
+    async def _reject(self, row: Row, reason: str) -> None:
+        """Fail the stack operation. As in Heat, the untouched resource keeps its status."""
+        event = {**row, "action": UPDATE, "status": FAILED, "reason": reason}
+        async with self.writing() as db:
+            data = (await self.current(db, row))["data"]
+            data[REJECTED] = [self._stack["revision"], reason]
+            await rows.update(db, RESOURCES, row["id"], {"data": data})
+            await stacks.note(db, self._service, self._stack, event)
+        self._done = True
 
     def _has_hook(self, name: str, hook: str) -> bool:
         environment = stacks.wanted_of(self._stack["wanted"]).environment
@@ -293,14 +413,23 @@ class Change(Look):
         }
 
     async def _gives_room(self, row: Row) -> bool:
-        """Whether another can be made in a resource's place. What has let go of something is not well any more, so going back makes another, too."""
+        """Return True once `row` holds nothing that a resource in its place needs.
+
+        A server that detaches its ports reattaches them after a rollback. Any other resource is
+        marked as failed, so that a rollback creates it again.
+        """
         if row["physical_id"] is None:
             return True
+        kind = kind_of(row["kind"], row["name"])
         try:
             async with self.writing() as db:
-                if await kind_of(row["kind"], row["name"]).gives_room(self._task(row)):
+                if await kind.gives_room(self._task(row)):
                     return True
-                if not is_broken(row):
+                if kind.reapplied:
+                    data = (await self.current(db, row))["data"]
+                    self._done |= not data.get(RELEASED)
+                    await rows.update(db, RESOURCES, row["id"], {"data": {**data, RELEASED: True}})
+                elif not is_broken(row):
                     columns = {
                         "action": CHECK,
                         "status": FAILED,
@@ -322,6 +451,7 @@ class Change(Look):
             if await rows.count(db, RESOURCES, self._in_tree()) >= ROWS_MAX:
                 raise Refused("RequestLimitExceeded", TOO_MANY)
             fresh["physical_id"] = await kind.create(task)
+            await references.record(task, kind)
             fresh["data"] = task.data
             if before is not None and before["physical_id"] is None:
                 await rows.delete(db, RESOURCES, RESOURCES.c.id == before["id"])
@@ -333,13 +463,15 @@ class Change(Look):
 
     async def _adopt(self, kind: Kind, row: Row, fresh: Row) -> None:
         """Take up what another stack had left."""
+        if row["physical_id"] == handover.NESTED_STACK and not isinstance(kind, Nested):
+            raise Refused("NotFound", handover.NO_RESOURCE_ID)
+        row = {**row, "kind": fresh["kind"], "type": fresh["type"]}
         own = ("id", "physical_id", "data", "created_us")
         columns = {name: one for name, one in fresh.items() if name not in own}
         more = await kind.fetch(Task(self._service, self._stack, row, fresh["properties"]))
         async with self.writing() as db:
-            task = Task(
-                self._service, self._stack, await self.current(db, row), fresh["properties"]
-            )
+            now = {**await self.current(db, row), "kind": row["kind"], "type": row["type"]}
+            task = Task(self._service, self._stack, now, fresh["properties"])
             task.data |= more
             columns |= {"physical_id": await kind.adopt(task), "data": task.data, "action": ADOPT}
             await rows.update(db, RESOURCES, row["id"], columns)
@@ -350,23 +482,34 @@ class Change(Look):
         self, kind: Kind, row: Row, fresh: Row, changes: Mapping[str, str], owed: Row
     ) -> None:
         """Change it in place, and overwrite it if a restoration has `owed` that; nothing may be all. What a change has failed of is asked again."""
-        kept = {"revision", "deletion_policy", "metadata", "needs"}
+        kept = {"revision", "deletion_policy", "metadata", "needs", "kind", "type"}
         if kind.for_admins and not admins_of(self._stack):
             kept -= {"deletion_policy"}  # who could not remove it does not say when it goes
         columns = {name: fresh[name] for name in (*kept, "properties")}
         properties = restoration.made_of(owed, fresh["properties"])
-        is_due, more = bool(changes) or row["status"] == FAILED, dict[str, Any]()
+        is_due = bool(changes) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
+        renamed, more = (
+            {name: fresh[name] for name in ("kind", "type", "metadata")},
+            dict[str, Any](),
+        )
         if is_due:
-            more = await kind.fetch(Task(self._service, self._stack, row, properties))
+            more = await kind.fetch(Task(self._service, self._stack, row | renamed, properties))
         async with self.writing() as db:
             now = await self.current(db, row)
-            task = Task(self._service, self._stack, now, properties)
+            task = Task(self._service, self._stack, now | renamed, properties)
             task.data |= more
+            for flag in (NEEDS_UPDATE, REJECTED, RELEASED):
+                task.data.pop(flag, None)
+            if isinstance(kind, Nested) and (former := _needs(now) - set(fresh["needs"])):
+                task.data[FORMER_NEEDS] = sorted(former)
             if is_due:
                 await kind.update(task, {name: properties.get(name) for name in changes})
                 task.data |= {MARK: owed["mark"]} if owed else {}
-                columns |= {"action": UPDATE, "status": IN_PROGRESS, "data": task.data}
+                columns |= {"action": UPDATE, "status": IN_PROGRESS}
                 columns |= {name: fresh[name] for name in ("updated_us", "reason")}
+            if properties != now["properties"]:
+                await references.record(task, kind)
+            columns["data"] = task.data
             await rows.update(db, RESOURCES, row["id"], columns)
             if "status" in columns:
                 await stacks.note(db, self._service, self._stack, {**row, **columns})
@@ -426,7 +569,8 @@ class Change(Look):
 
     async def _remove(self, leaving: list[Row]) -> bool:
         """Begin with those that nothing else needs which is still there, and so on while they go at once; whether all have gone."""
-        users = Counter(name for row in leaving for name in row["needs"])
+        needs = {row["id"]: _needs(row) for row in leaving}
+        users = Counter(name for names in needs.values() for name in names)
         asked = {row["id"] for row in leaving if _is_going(row)}
         while leaving:
             # none is free in a circle of two revisions: their services say what goes first
@@ -442,12 +586,14 @@ class Change(Look):
                 if _is_going(row) and not await self._follow(row):
                     return False
                 if row["action"] == "GONE":
-                    users.subtract(row["needs"])
+                    users.subtract(needs[row["id"]])
             leaving = [row for row in leaving if row["action"] != "GONE"]
         return True
 
     async def _let_go(self, row: Row) -> bool:
         """Begin to remove a resource, if that can be by now; whether the look goes on."""
+        if row["action"] == CLEAN_UP:
+            return await self._clean_up_nested(row)
         why = ""  # it stays for now
         try:
             if row["physical_id"] is None or row["deletion_policy"] == "Retain":
@@ -485,6 +631,7 @@ class Change(Look):
             columns["reason"] = "state changed"
             await rows.update(db, RESOURCES, row["id"], columns)
             await stacks.note(db, self._service, self._stack, {**row, **columns})
+            await self.commit(db, row)
         row |= columns
         self._done = True
 
@@ -513,6 +660,7 @@ class Change(Look):
             if stays:
                 with contextlib.suppress(NotFound):
                     await kind_of(row["kind"], row["name"]).release(self._task(row))
+                await self.commit(db, row)
             await rows.delete(db, RESOURCES, RESOURCES.c.id == row["id"])
             await stacks.note(db, self._service, self._stack, gone)
         row["action"] = "GONE"
@@ -535,6 +683,7 @@ class Change(Look):
             else reason or f"{action.title()} timed out"
         )
         goes_back = action in {CREATE, UPDATE} and not self._stack["disable_rollback"]
+        goes_back = goes_back and not retirement.is_committed(self._stack)
         if not goes_back or self._stack["owner_id"] is not None:
             await self._conclude(FAILED, why)
             return
@@ -604,6 +753,61 @@ class Change(Look):
                 await self._conclude(FAILED, f"A snapshot stays: {error.message}")
             return False
         return True
+
+
+class NestedCleanup(Change):
+    """Deletion of a completed nested stack's retired resources, as part of its parent's pass.
+
+    The root stack's operation decides about cancellation, the timeout and the result.
+    """
+
+    def __init__(self, service: Service, stack: Row, parent: Change) -> None:
+        super().__init__(service, stack)
+        self._parent = parent
+        self.failure = ""
+
+    @property
+    def made_progress(self) -> bool:
+        """True if `run` has changed anything."""
+        return self._done
+
+    async def run(self, resources: list[Row]) -> bool:
+        """Advance the cleanup. Return True once no retired resource is left."""
+        for row in resources:
+            if row["replaced"] and row["status"] == IN_PROGRESS and not await self._follow(row):
+                return False
+        return await self._clean_up([row for row in resources if row["action"] != "GONE"], set())
+
+    @contextlib.asynccontextmanager
+    async def writing(self) -> AsyncIterator[Connection]:
+        """Open a transaction. Raises Superseded if the root stack's operation has changed."""
+        async with self._parent.writing() as db:
+            yield db
+
+    async def commit(self, db: Connection, row: Row) -> None:
+        """Make the root stack's update final if removing `row` discards state."""
+        await self._parent.commit(db, row)
+
+    async def _conclude(self, status: str, reason: str, **columns: Any) -> None:
+        del status, columns  # A cleanup concludes only by failing, and its parent reports that.
+        self.failure = reason
+
+
+def _needs(row: Row) -> set[str]:
+    """Return the names of the resources that must outlive `row` and its retired resources."""
+    return {*row["needs"], *row["data"].get(FORMER_NEEDS, ())}
+
+
+def _failures(resources: Iterable[Row], revision: int) -> list[Row]:
+    """Return the resources that failed in `revision`, or whose update it rejected."""
+    failed = []
+    for row in resources:
+        rejected_in, reason = row["data"].get(REJECTED, (None, ""))
+        if rejected_in == revision:
+            failed.append({**row, "reason": reason})
+        elif row["status"] == FAILED and row["revision"] == revision:
+            failed.append(row)
+    return failed
 
 
 def _paused(hook: str) -> str:

@@ -1,4 +1,4 @@
-"""What a change has replaced is there until its stack is complete, with all that it holds: it can take its place again."""
+"""Rollback of replacements. A replaced resource keeps its data until the root stack completes."""
 
 from __future__ import annotations
 
@@ -21,12 +21,26 @@ async def take_back(db: Connection, stack_id: str, goes: Callable[[Row, list[Row
     for old in held:
         if old["replaced"]:
             others[old["stack_id"], old["name"]].append(old)
+    changed_stacks = set()
     for new in held:
         older = others[new["stack_id"], new["name"]]
         if not new["replaced"] and goes(new, older) and (before := _before(older)):
             data = {key: one for key, one in before["data"].items() if key != PAST}
             await rows.update(db, table, new["id"], {"replaced": True})
             await rows.update(db, table, before["id"], {"replaced": False, "data": data})
+            changed_stacks.add(new["stack_id"])
+    await _require_update(db, held, changed_stacks)
+
+
+async def _require_update(db: Connection, resources: list[Row], stack_ids: set[str]) -> None:
+    """Flag the given nested stacks and their ancestors, whose own properties may be unchanged."""
+    parents = {row["physical_id"]: row for row in resources}
+    while stack_ids:
+        parent = parents.pop(stack_ids.pop(), None)
+        if parent is not None and (row := await rows.by_id(db, stacks.RESOURCES, parent["id"])):
+            data = {**row["data"], stacks.NEEDS_UPDATE: True}
+            await rows.update(db, stacks.RESOURCES, row["id"], {"data": data})
+            stack_ids.add(row["stack_id"])
 
 
 def _before(older: list[Row]) -> Row | None:
@@ -40,3 +54,7 @@ def _before(older: list[Row]) -> Row | None:
 async def undo(db: Connection, stack_id: str) -> None:
     """The same for all that the change of a stack has replaced, which is about to be rolled back."""
     await take_back(db, stack_id, lambda _, older: any(PAST not in row["data"] for row in older))
+    for group in await stacks.groups_with_removals(db, stack_id):
+        group["data"]["gone"] = group["data"].pop(stacks.GONE_BEFORE)
+        group["data"][stacks.NEEDS_UPDATE] = True
+        await rows.update(db, stacks.RESOURCES, group["id"], {"data": group["data"]})

@@ -17,6 +17,9 @@ from stackd.service import Service
 from stackd.template import loaded, measure, section
 
 PARTS = ("template", "environment", "files")
+NO_RESOURCE_ID = "Resource ID was not provided."  # Heat's message.
+# Heat exports a nested stack without a `resource_id`. This stands in until the stack is adopted.
+NESTED_STACK = "(nested stack)"
 
 
 async def told(db: Connection, row: Row) -> Row:
@@ -84,7 +87,7 @@ async def take_up(db: Connection, service: Service, stack: Row, resources: Row) 
             "name": str(name)[:255],
             "type": str(one.get("type"))[:255],
             "kind": "OS::Heat::None",
-            "physical_id": str(one.get("resource_id") or "")[:255],
+            "physical_id": str(one.get("resource_id") or NESTED_STACK)[:255],
             "action": stacks.INIT,
             "status": stacks.COMPLETE,
             "reason": "",
@@ -104,11 +107,11 @@ async def take_up(db: Connection, service: Service, stack: Row, resources: Row) 
             "updated_us": now_us,
         }
         for name, one in resources.items()
-        if section(one, str(name)).get("resource_id")
+        if section(one, str(name)).get("resource_id") or "resources" in section(one, str(name))
     ]
     await rows.insert_all(db, stacks.RESOURCES, held)
 
 
 def _own_data(one: Row, name: str) -> Row:
     data = section(one.get("resource_data"), f"{name}.resource_data")
-    return {key: value for key, value in data.items() if key != HELD}
+    return {key: value for key, value in data.items() if key not in {HELD, stacks.REJECTED}}

@@ -9,8 +9,8 @@ from typing import Any
 from core.rows import Row
 from stackd.functions import UNKNOWN
 from stackd.kinds.nested import Nested
-from stackd.kinds.table import check_external, fate, kind_of, properties_of
-from stackd.stacks import COMPLETE, FAILED, INIT
+from stackd.kinds.table import check_external, check_supported, fate, kind_of, properties_of
+from stackd.stacks import COMPLETE, FAILED, INIT, NEEDS_UPDATE
 from stackd.wanted import LATER, Design
 
 Changes = dict[str, list[dict[str, Any]]]  # resources, by what becomes of them
@@ -35,7 +35,7 @@ def shown(value: Any) -> Any:
 def changes(design: Design, held: Iterable[Row]) -> Changes:
     """What an update does to each resource, and why, without a look into stacks within. Raises TemplateFault."""
     found: Changes = {}
-    for _ in steps(design, held, found, {}):
+    for _ in steps(design, held, found, None):
         pass
     return found
 
@@ -48,11 +48,12 @@ def foresee(design: Design, row: Row, attributes: Row) -> None:
 
 
 def steps(
-    design: Design, held: Iterable[Row], found: Changes, live: Mapping[str, Row]
+    design: Design, held: Iterable[Row], found: Changes, live: Mapping[str, Row] | None
 ) -> Iterator[tuple[Row, Nested, dict[str, Any]]]:
     """The same into `found`. It stops at each stack within that is changed in place, of which who looks into it may `foresee` more.
 
     `live` is what has been found other than it was made, by the ids of resources.
+    If `live` is None, references were not resolved, so unsupported updates are not detected.
     """
     current = {row["name"]: row for row in held if not row["replaced"]}
     found |= {name: [] for name in (UNCHANGED, UPDATED, REPLACED, ADDED, DELETED)}
@@ -67,13 +68,17 @@ def steps(
             continue
         check_external(target, row)
         told |= {"physical_resource_id": row["physical_id"], "resource_id": row["id"]}
-        is_same, other = fate(row, target, after, live.get(row["id"], {}), design.restored(name))
+        observed = (live or {}).get(row["id"], {})
+        is_same, other = fate(row, target, after, observed, design.restored(name))
+        if is_same and live is not None:
+            check_supported(name, design.resources[name].type, other, after)
         if row["physical_id"] and (action := design.restricted(name, other, is_same=is_same)):
             told["restricted"] = action  # the update fails there
         if not is_same:
             found[REPLACED].append({**told, "properties": shown(after), "because": sorted(other)})
             continue
-        is_due = bool(other) or row["status"] == FAILED
+        row = {**row, "kind": target, "type": design.resources[name].type}
+        is_due = bool(other) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
         attributes = row["attributes"] or ({} if row["status"] == COMPLETE else {LATER: True})
         foresee(design, row, kind.foretold(attributes, after, other) if is_due else attributes)
         found[UPDATED if is_due else UNCHANGED].append(

@@ -2,19 +2,26 @@
 
 from __future__ import annotations
 
+import logging
+
 import msgspec
 
 from core.errors import NotFound, Refused
 from core.rows import Row
 from stackd import preview, stacks
 from stackd.expressions import Expressions
+from stackd.fault import ODD
 from stackd.functions import Evaluate, has_unknown
+from stackd.kinds import references
 from stackd.kinds.amazon_stack import AmazonStack
 from stackd.kinds.kind import Task
+from stackd.kinds.table import UnsupportedUpdate, kind_of, properties_of
 from stackd.outline import Room
 from stackd.round import drift
 from stackd.service import Service
 from stackd.wanted import Design, secrets_of
+
+log = logging.getLogger("ringstack.stacks")
 
 Level = tuple[Row, preview.Changes]  # a stack, and what becomes of its resources
 
@@ -42,6 +49,8 @@ async def _look_into(
     changes: preview.Changes = {}
     found.append(({**stack, "wanted": {"secrets": secrets}}, changes))
     live = await _live(service, stack, design, held) if design.converges else {}
+    for row_id, unchanged in (await _unchanged_references(service, stack, design, held)).items():
+        live[row_id] = unchanged | live.get(row_id, {})
     steps = preview.steps(design, held, changes, live)
     while step := await service.offload(next, steps, None):
         row, kind, properties = step
@@ -56,6 +65,41 @@ async def _look_into(
         within = await _look_into(service, inner, room, evaluate, found)
         preview.foresee(design, row, await service.offload(kind.foreseen, task, within))
     return design
+
+
+async def _unchanged_references(
+    service: Service, stack: Row, design: Design, resources: list[Row]
+) -> dict[str, Row]:
+    """Return `references.unchanged` by row ID, for values that no other resource determines."""
+    result = {}
+    for row in resources:
+        name = row["name"]
+        if row["replaced"] or row["physical_id"] is None or name not in design.resources:
+            continue
+        if references.has_references(kind_of(row["kind"], name).properties):
+            target, _, properties = await service.offload(properties_of, design, name)
+            task = Task(service, stack, row, row["properties"])
+            result[row["id"]] = await references.unchanged(task, target, properties)
+    if result:
+        design.afresh(design.evaluate)  # The preview evaluates the same properties again.
+    return result
+
+
+async def check_update_supported(service: Service, stack: Row) -> None:
+    """Raise UnsupportedUpdate if the update in `stack` changes a property that cannot change.
+
+    The check covers the same nested stacks as a preview. The engine repeats it for each resource.
+    """
+    try:
+        await levels(service, {**stack, "wanted": {**stack["wanted"], "converge": False}}, Room())
+    except UnsupportedUpdate:
+        raise
+    except (Refused, *ODD) as error:
+        # The size limits of a preview do not apply to an update, and the engine reports every
+        # other error on the resource that causes it.
+        log.info(
+            "update of stack %s was only partly checked: %s", stack["id"], type(error).__name__
+        )
 
 
 async def _live(service: Service, stack: Row, design: Design, held: list[Row]) -> dict[str, Row]:

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from core.rows import Row
+from stackd.environment import is_template
 
 HELD = "snapshot"  # in a resource's data: what the last snapshot has made of it
 MARK = "restored"  # there, too: of the restoration that has made or overwritten it
@@ -48,7 +49,11 @@ def stopped(wanted: Row) -> Row:
 def part(restoring: Row, name: str, type_name: str) -> Row:
     """What an order says of a resource, which for a stack within is an order again; empty for nothing."""
     said = restoring.get("resources", {}).get(name)
-    return {**restoring, "resources": {}, **said} if said and said["type"] == type_name else {}
+    if not said:
+        return {}
+    are_templates = is_template(said["type"]) and is_template(type_name)  # Paths may differ.
+    is_same_type = are_templates or said["type"] == type_name
+    return {**restoring, "resources": {}, **said} if is_same_type else {}
 
 
 def is_owed(said: Row, row: Row) -> bool:

@@ -12,7 +12,7 @@ from core.rows import Row
 from stackd import snapshots, stacks
 from stackd.fault import ODD
 from stackd.kinds.kind import NeedsAdmin, Task
-from stackd.kinds.table import is_broken, kind_of
+from stackd.kinds.table import is_broken, is_same_type, kind_of
 from stackd.look import Look, failure
 from stackd.stacks import (
     CHECK,
@@ -130,7 +130,8 @@ def _first(there: list[Row], *, backwards: bool) -> dict[str, set[str]]:
 async def drift(design: Design, task: Task, target: str) -> dict[str, Any]:
     """A resource's properties as they are by now, if its stack is to converge: who previews and who does it ask here. Raises NotFound when it has gone."""
     row = task.row
-    is_asked = design.converges and is_there(row) and row["kind"] == target and not is_broken(row)
+    is_asked = design.converges and is_there(row) and not is_broken(row)
+    is_asked = is_asked and is_same_type(row["kind"], target)
     return await kind_of(target, row["name"]).live(task) if is_asked else {}
 
 

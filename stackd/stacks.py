@@ -31,6 +31,12 @@ ADOPT = "ADOPT"  # it takes up what there is
 INIT = "INIT"  # a stack that has a change set and nothing else; a resource that was not found yet
 PAST = "past"  # in a resource's data: it had been replaced before the last change began
 UNTOUCHED = "untouched"  # there, too: it was well when its removal was refused
+# More keys in a resource's data.
+GONE_BEFORE = "gone_before"  # A group's removed member names when the update began.
+FORMER_NEEDS = "former_needs"  # Dependencies that only a nested stack's retired resources have.
+NEEDS_UPDATE = "needs_update"  # A rollback has exchanged resources inside this nested stack.
+RELEASED = "released"  # The resource has detached its ports for a replacement.
+REJECTED = "rejected"  # [revision, reason] of an update that was rejected before it began.
 FOR_EVER_S = 10 * 365 * 86_400
 DEPTH_MAX = 5
 STACKS_MAX = 512  # of a project, nested ones left out
@@ -177,7 +183,7 @@ async def change(db: Connection, service: Service, row: Row, **columns: Any) -> 
     if "wanted" in columns:
         columns["brief"] = brief_of(columns["wanted"], hid=row["brief"].get("hides", True))
     if "former" in columns and row["status"] != IN_PROGRESS:  # else it goes back as far as before
-        await _leave_behind(db, row["id"])
+        await set_rollback_point(db, row["id"])
     await rows.update(db, TABLE, row["id"], columns)
     after = {**row, **columns}
     if {"action", "status"} & columns.keys():
@@ -185,11 +191,23 @@ async def change(db: Connection, service: Service, row: Row, **columns: Any) -> 
     return after
 
 
-async def _leave_behind(db: Connection, stack_id: str) -> None:
-    """What earlier changes have replaced is not what the one that begins goes back to."""
+async def set_rollback_point(db: Connection, stack_id: str) -> None:
+    """Make the current resources of a stack tree the state to which a rollback returns."""
+    for group in await groups_with_removals(db, stack_id):
+        del group["data"][GONE_BEFORE]
+        await rows.update(db, RESOURCES, group["id"], {"data": group["data"]})
     left = RESOURCES.select().where(RESOURCES.c.stack_id.in_(tree(stack_id)), RESOURCES.c.replaced)
     for one in await rows.rows(db, left):
         await rows.update(db, RESOURCES, one["id"], {"data": {**one["data"], PAST: True}})
+
+
+async def groups_with_removals(db: Connection, stack_id: str) -> list[Row]:
+    """Return the groups in a stack tree that applied removal policies since the rollback point."""
+    columns = RESOURCES.c
+    statement = sa.select(columns.id, columns.data).where(
+        columns.stack_id.in_(tree(stack_id)), columns.kind == "OS::Heat::ResourceGroup"
+    )
+    return [group for group in await rows.rows(db, statement) if GONE_BEFORE in group["data"]]
 
 
 async def break_off(db: Connection, service: Service, owner_id: str) -> None:

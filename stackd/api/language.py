@@ -22,7 +22,7 @@ from stackd.expressions import Expressions
 from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.functions import Function
 from stackd.kinds import absent
-from stackd.kinds.kind import IN_PLACE, NOT_BUILT, Kind, Property, Task
+from stackd.kinds.kind import IN_PLACE, NOT_BUILT, UNSUPPORTED, Kind, Property, Task
 from stackd.kinds.table import KINDS
 from stackd.languages import dialect_of, parsed
 from stackd.outline import NOBODY, Room, within
@@ -416,7 +416,7 @@ def _property(one: Property) -> dict[str, Any]:
         "description": one.description,
         "required": one.required,
         "update_allowed": one.change == IN_PLACE,
-        "immutable": False,
+        "immutable": one.change == UNSUPPORTED,
     }
     if one.default is not None:
         found["default"] = one.default

@@ -17,7 +17,7 @@ from core.api.shape import plain_object
 from core.database import Connection
 from core.fair_lock import ASKER
 from core.rows import Row
-from stackd import going_back, snapshots, stacks
+from stackd import going_back, retirement, snapshots, stacks
 from stackd.api import hiding, view
 from stackd.api.finding import found
 from stackd.api.stacks import ONE, check_rest, plainly
@@ -57,7 +57,7 @@ class Resources:
             Route("GET", one, "resource:show", self.show),
             Route("GET", f"{one}/metadata", "resource:metadata", self.metadata),
             Route("PATCH", one, "resource:mark_unhealthy", self.mark, 200, plain_object),
-            Route("POST", f"{one}/signal", "resource:signal", self.signal, 200, plain_object),
+            Route("POST", f"{one}/signal", "resource:signal", self.signal, 200),
             *(
                 Route(method, "/signal/{resource_id}/{secret}", PUBLIC, self.hear, 200)
                 for method in ("POST", "PUT")
@@ -75,6 +75,7 @@ class Resources:
         async with self._database.read() as db:
             row = await found(db, call)
             held = await self._within(db, row, depth)
+            parents = await _parent_resources(db, row)
             if call.query.flag("with_detail") and await hiding.withholds(db, call, row):
                 held = [(owner, _without_values(one)) for owner, one in held]
         known = {*OF_RESOURCES, "nested_depth", "with_detail"}
@@ -90,6 +91,7 @@ class Resources:
             "resources": [
                 view.resource(call, owner, one, detail=detail)
                 | {"required_by": sorted(users[owner["id"], one["name"]])}
+                | parents.get(owner["id"], {})
                 for owner, one in held
                 if all(one[column] in values for column, values in wanted.items())
             ]
@@ -119,9 +121,10 @@ class Resources:
         async with self._database.read() as db:
             owner, row = await self._one(db, call)
             held = await stacks.resources_of(db, owner["id"])
+            parents = await _parent_resources(db, owner)
             if await hiding.withholds(db, call, owner):
                 row = _without_values(row)
-        shown = view.resource(call, owner, row, detail=True)
+        shown = view.resource(call, owner, row, detail=True) | parents.get(owner["id"], {})
         shown["required_by"] = sorted(one["name"] for one in held if row["name"] in one["needs"])
         return {"resource": shown}
 
@@ -161,13 +164,14 @@ class Resources:
 
     async def signal(self, call: Call) -> None:
         """Somebody with a token says something to a resource."""
-        if "unset_hook" in call.body:
+        payload = _signal_data(call)
+        if "unset_hook" in payload:
             async with self._database.together() as db:
-                await self._clear(db, *await self._one(db, call), str(call.body["unset_hook"]))
+                await self._clear(db, *await self._one(db, call), str(payload["unset_hook"]))
             return
         async with self._database.read() as db:
             _, row = await self._one(db, call)
-        await self._tell(row, call.body)
+        await self._tell(row, payload)
 
     async def _clear(self, db: Connection, owner: Row, row: Row, hook: str) -> None:
         """What has waited for this goes on. Raises Fault 400."""
@@ -203,12 +207,7 @@ class Resources:
 
     async def hear(self, call: Call) -> None:
         """Somebody who knows the secret of its address says something to a resource."""
-        try:
-            payload = decoded(call.raw) if call.raw.strip() else {}
-        except ValueError:
-            raise bad_request("Signal data is not JSON.") from None
-        if not isinstance(payload, dict):
-            raise bad_request("Signal data is not an object.")
+        payload = _signal_data(call)
         await self._tell(await self._known(call), payload)
 
     async def _tell(self, known: Row, payload: Row) -> None:
@@ -303,7 +302,7 @@ class Resources:
                 columns |= {"revision": row["revision"] + 1, "begun_us": self._service.now_us()}
                 row = await stacks.change(db, self._service, row, **columns)
                 await stacks.go_on(db, self._service, row)
-        return Answer(None, 202)
+        return Answer(None)
 
     async def _stop(self, db: Connection, row: Row, columns: Row) -> None:
         """What ends with an action that is cancelled, after which the stack has these columns."""
@@ -340,6 +339,28 @@ class Resources:
             return {}
         reason = f"Stack {action} started"
         return {"action": action, "status": stacks.IN_PROGRESS, "reason": reason}
+
+
+def _signal_data(call: Call) -> Row:
+    """Return the signal's data. Clients send `null` or no body for none. Raises Fault 400."""
+    try:
+        payload = decoded(call.raw) if call.raw.strip() else None
+    except ValueError:
+        raise bad_request("Signal data is not JSON.") from None
+    if payload is not None and not isinstance(payload, dict):
+        raise bad_request("Signal data is not an object.")
+    return payload or {}
+
+
+async def _parent_resources(db: Connection, stack: Row) -> dict[str, Row]:
+    """Return the `parent_resource` field for each nested stack of a tree, by stack ID."""
+    columns, table = stacks.RESOURCES.c, stacks.TABLE.c
+    statement = sa.select(table.id, columns.name).where(
+        table.root_id == stack["root_id"],
+        columns.stack_id == table.owner_id,
+        columns.physical_id == table.id,
+    )
+    return {row["id"]: {"parent_resource": row["name"]} for row in await rows.rows(db, statement)}
 
 
 def _without_values(row: Row) -> Row:
@@ -380,6 +401,11 @@ def _cancelled(row: Row, *, goes_back: bool) -> Row:
     if row["status"] != stacks.IN_PROGRESS:
         raise bad_request("Cancelling update when stack is not in progress is not allowed")
     text = f"Stack {row['action']} cancelled by user"
+    if goes_back and retirement.is_committed(row):
+        raise bad_request(
+            f"Cannot roll back stack {row['name']}: the update has succeeded and is deleting the "
+            "old resources. Wait for it to finish, or cancel it without rollback."
+        )
     if goes_back and row["action"] in {stacks.UPDATE, stacks.RESTORE}:
         return {"action": stacks.ROLLBACK, "reason": text, "wanted": row["former"]}
     return {"status": stacks.FAILED, "reason": text}

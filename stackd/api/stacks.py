@@ -42,7 +42,7 @@ from stackd.kinds.kind import Task
 from stackd.masking import HIDDEN
 from stackd.outline import NOBODY, Room, outline
 from stackd.parameters import check_immutable
-from stackd.preview_within import levels
+from stackd.preview_within import check_update_supported, levels
 from stackd.rights import givers, is_closed
 from stackd.service import Service
 from stackd.wanted import Design, Wanted, secrets_of, without_secrets
@@ -198,7 +198,7 @@ class Stacks:
         except TemplateFault as error:
             raise invalid(error) from None
         row, _ = await self._asked(call, body)
-        if held:
+        if call.body.get("adopt_stack_data"):
             row |= {"action": stacks.ADOPT, "reason": "Stack ADOPT started"}
         async with self._database.write() as db:
             await stacks.insert(db, self._service, row)
@@ -358,7 +358,13 @@ class Stacks:
             row = await found(db, call)
             _check_change(row)
             held = await stacks.resources_of(db, row["id"])
+            keeper = await _keeper(self._service, db, call, row)
         change = await self._changed(call, row, held)
+        try:
+            updated = {**row, **keeper, "action": stacks.UPDATE, "wanted": change.wanted}
+            await check_update_supported(self._service, updated)
+        except TemplateFault as error:
+            raise await self._offload(_refusal, call, row, error) from None
         async with self._database.write() as db:
             before, row = row, await found(db, call)
             is_changed = _check_change(row)

@@ -15,7 +15,7 @@ from core.rows import Row
 from stackd import stacks
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN, has_unknown
-from stackd.kinds.kind import IN_PLACE, REPLACE, Kind, Property, Task
+from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
 from stackd.template import nearest
 
 TAGS = Property("list", default=[], change=IN_PLACE)
@@ -93,18 +93,6 @@ class Translated(Kind):
         found = Task(task.service, task.stack, task.row, self._native(task.properties))
         found.data = task.data
         return found
-
-    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
-        """As the native type changes."""
-        names = [
-            one for one in sorted(before.keys() | after.keys()) if before.get(one) != after.get(one)
-        ]
-        if not names:
-            return {}
-        if has_unknown(after):
-            return dict.fromkeys(names, REPLACE)
-        how = self.native.change(self._native(before), self._native(after))
-        return dict.fromkeys(names, REPLACE if REPLACE in how.values() else IN_PLACE)
 
     async def create(self, task: Task) -> str:
         """See `Kind`."""

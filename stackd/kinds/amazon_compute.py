@@ -10,13 +10,15 @@ from typing import Any, ClassVar
 from core.errors import Conflict, NotFound, Refused
 from stackd import guest_text
 from stackd.fault import TemplateFault
-from stackd.kinds import volume
+from stackd.functions import has_unknown
+from stackd.kinds import instance_updates, volume
 from stackd.kinds.amazon import TAGS, Translated, made, named, parts, tags_of
 from stackd.kinds.amazon_network import SUBNET, default_network, network_of, outer_network
-from stackd.kinds.kind import IN_PLACE, Kind, Property, Task, not_built
+from stackd.kinds.kind import IN_PLACE, REPLACE, UNSUPPORTED, Kind, Property, Task, not_built
 from stackd.kinds.network import BASE as NETWORKS
 from stackd.kinds.network import group
-from stackd.kinds.server import BASE, KeyPair, Server, launch
+from stackd.kinds.server import BASE, KeyPair, Place, Server, launch
+from stackd.stacks import FAILED
 
 ROOTS = frozenset({"/dev/sda1", "/dev/xvda", "/dev/vda", "/dev/sda", "xvda", "vda", "sda1"})
 MEMORY_MIB = {"nano": 512, "micro": 1024, "small": 2048, "medium": 4096, "large": 8192}
@@ -50,19 +52,19 @@ class Instance(Kind):
     """AWS::EC2::Instance. What it needs of networks goes with it."""
 
     properties: ClassVar = {
-        "ImageId": Property(required=True),
+        "ImageId": Property(required=True, change=REPLACE, refers="image"),
         "InstanceType": Property(default="m1.small", change=IN_PLACE),
-        "KeyName": Property(),
-        "AvailabilityZone": Property(),
-        "SubnetId": Property(),
-        "PrivateIpAddress": Property(),
-        "SecurityGroupIds": Property("list"),
-        "SecurityGroups": Property("list"),
-        "NetworkInterfaces": Property("list"),
-        "BlockDeviceMappings": Property("list"),
-        "Volumes": Property("list"),
-        "UserData": Property(),
-        "NovaSchedulerHints": Property("list", description="Key and Value of each"),
+        "KeyName": Property(change=REPLACE),
+        "AvailabilityZone": Property(change=REPLACE),
+        "SubnetId": Property(change=IN_PLACE),
+        "PrivateIpAddress": Property(change=REPLACE),
+        "SecurityGroupIds": Property("list", change=IN_PLACE),
+        "SecurityGroups": Property("list", change=IN_PLACE),
+        "NetworkInterfaces": Property("list", change=IN_PLACE),
+        "BlockDeviceMappings": Property("list", change=REPLACE),
+        "Volumes": Property("list", change=IN_PLACE),
+        "UserData": Property(change=IN_PLACE),
+        "NovaSchedulerHints": Property("list", description="Key and Value of each", change=REPLACE),
         "Tags": TAGS,
         **not_built("DisableApiTermination", "KernelId", "Monitoring", "PlacementGroupName"),
         **not_built("RamDiskId", "Tenancy"),
@@ -75,6 +77,7 @@ class Instance(Kind):
         "PublicDnsName": "",
         "AvailabilityZone": "",
     }
+    reapplied: ClassVar[tuple[str, ...]] = ("NetworkInterfaces",)
     _server = Server()
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
@@ -96,6 +99,29 @@ class Instance(Kind):
             text = "SubnetId and SecurityGroupIds are those of its NetworkInterfaces, if it has any"
             raise TemplateFault(text, place)
         return found
+
+    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+        """Return the update behaviours, including those that depend on the changed part."""
+        changes = super().change(before, after)
+        for name, needs_rejection in (
+            ("BlockDeviceMappings", instance_updates.differ_only_in_termination),
+            ("Volumes", instance_updates.moves_device),
+        ):
+            is_known = name in changes and not has_unknown(after[name])
+            if is_known and needs_rejection(before[name] or [], after[name] or []):
+                changes[name] = UNSUPPORTED
+        return changes
+
+    async def adopt(self, task: Task) -> str:
+        """Adopt an existing server. Heat's data does not list ports or addresses."""
+        await self.live(task)
+        task.data |= {name: task.data.get(name, []) for name in ("ports", "addresses")}
+        return task.id
+
+    async def live(self, task: Task) -> dict[str, Any]:
+        """Verify that the server exists. Raises NotFound."""
+        await self._server.seen(task)
+        return {}
 
     async def create(self, task: Task) -> str:
         """With its ports, and an outer address where it is to have one."""
@@ -153,21 +179,67 @@ class Instance(Kind):
         return {"port": made_}
 
     async def is_ready(self, task: Task) -> bool:
-        """See `Server`."""
-        return await self._server.is_ready(task)
+        """Return True once the server is running with the requested interfaces and volumes."""
+        return await self._server.is_ready(task) and await instance_updates.sync_volumes(task)
 
     async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
-        """Its size and tags."""
-        path = f"{BASE}/servers/{task.id}"
-        if "InstanceType" in changed:
-            flavors = (await task.ask("GET", f"{BASE}/flavors/detail"))["flavors"]
-            body = {"resize": {"flavorRef": fitting(flavors, changed["InstanceType"])}}
-            await task.ask("POST", f"{path}/action", body)
+        """Start the in-place update. `is_ready` attaches and detaches interfaces and volumes."""
+        path, properties = f"{BASE}/servers/{task.id}", task.properties
+        if task.row["status"] != FAILED:  # A failed update is resumed from its plan.
+            task.data.pop("interfaces", None)
+            task.data.pop(instance_updates.VOLUME_PLAN, None)
+        if changed.keys() & {"NetworkInterfaces", "SubnetId"}:
+            await self._plan_interfaces(task)
+        if (
+            changed.keys() & {"NetworkInterfaces", "SecurityGroupIds", "SecurityGroups"}
+            and not properties["NetworkInterfaces"]
+        ):
+            names = properties["SecurityGroupIds"] or properties["SecurityGroups"]
+            await instance_updates.set_security_groups(task, names or ["default"])
+        if "UserData" in changed:
+            user_data = _user_data(properties["UserData"] or "", task.row["metadata"])
+            await task.ask("PUT", path, {"server": {"user_data": user_data or None}})
+        if "Volumes" in changed:
+            instance_updates.plan_volumes(task)
         if "Tags" in changed:
             tags = {name: str(one) for name, one in tags_of(task.properties).items()}
             await task.ask("PUT", f"{path}/metadata", {"metadata": tags})
             if tags.get("Name"):
                 await task.ask("PUT", path, {"server": {"name": tags["Name"]}})
+        if "InstanceType" in changed:  # Last, because a resizing server rejects other changes.
+            flavors = (await task.ask("GET", f"{BASE}/flavors/detail"))["flavors"]
+            flavor_id = fitting(flavors, changed["InstanceType"])
+            if flavor_id != (await self._server.seen(task))["flavor"]["id"]:
+                await task.ask("POST", f"{path}/action", {"resize": {"flavorRef": flavor_id}})
+
+    async def _plan_interfaces(self, task: Task) -> None:
+        """Store the requested ports in `task.data`, reusing the attached ports that match."""
+        requested = _interfaces(task.properties) or await _default_interfaces(task)
+        previous = _interfaces(task.row["properties"])
+        supplied = {interface.get("NetworkInterfaceId") for interface in previous}
+        attached = await instance_updates.attached_interfaces(task)
+        # Without interfaces in the previous template, Nova created the first port.
+        owned = set(task.data["ports"]) if previous else {nic["port_id"] for nic in attached[:1]}
+        reusable = [nic for nic in attached if nic["port_id"] in owned]
+        ports = []
+        for interface in requested:
+            place = Place(
+                interface.get("NetworkInterfaceId") or "",
+                subnet=interface.get("SubnetId") or "",
+                address=interface.get("PrivateIpAddress") or "",
+            )
+            match = None if place.port else next(filter(place.holds, reusable), None)
+            if match is None:
+                ports.append((await self._interface(task, interface))["port"])
+                continue
+            reusable.remove(match)
+            ports.append(match["port_id"])
+            task.data["ports"] = list(dict.fromkeys([*task.data["ports"], match["port_id"]]))
+            await instance_updates.update_port(task, match["port_id"], interface)
+        await instance_updates.move_floating_ips(task, [nic["port_id"] for nic in reusable], ports)
+        managed = {*owned, *supplied, *ports}
+        unmanaged = [nic["port_id"] for nic in attached if nic["port_id"] not in managed]
+        task.data["interfaces"] = ports + unmanaged
 
     async def gives_room(self, task: Task) -> bool:
         """Interfaces of its template are in one instance at a time, and so is an address that it names."""
@@ -249,6 +321,16 @@ def _interfaces(given: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     return [{**own, "GroupSet": given["SecurityGroupIds"] or given["SecurityGroups"]}]
 
 
+async def _default_interfaces(task: Task) -> list[Mapping[str, Any]]:
+    """Return the interface of an instance whose template names no subnet."""
+    network_id = await default_network(task)
+    if network_id is None:
+        return []
+    network = (await task.ask("GET", f"{NETWORKS}/networks/{network_id}"))["network"]
+    groups = task.properties["SecurityGroupIds"] or task.properties["SecurityGroups"]
+    return [{"SubnetId": network["subnets"][0], "GroupSet": groups}]
+
+
 def _disks(given: Mapping[str, Any], image: str) -> list[dict[str, Any]]:
     """Block devices for the Compute API; none when it has the image's own disk alone. Pure. Raises TemplateFault."""
     known = ("DeleteOnTermination", "Encrypted", "Iops", "SnapshotId", "VolumeSize", "VolumeType")
@@ -285,9 +367,9 @@ class Volume(Translated):
     native = volume.Volume()
     properties: ClassVar = {
         "Size": Property("integer", change=IN_PLACE),
-        "AvailabilityZone": Property(),
-        "SnapshotId": Property(),
-        "VolumeType": Property(),
+        "AvailabilityZone": Property(change=UNSUPPORTED),
+        "SnapshotId": Property(change=UNSUPPORTED),
+        "VolumeType": Property(change=IN_PLACE),
         "Tags": TAGS,
     }
     attributes: ClassVar = {"VolumeId": ""}
@@ -317,9 +399,9 @@ class VolumeAttachment(Translated):
 
     native = volume.VolumeAttachment()
     properties: ClassVar = {
-        "InstanceId": Property(required=True),
-        "VolumeId": Property(required=True),
-        "Device": Property(),
+        "InstanceId": Property(required=True, change=REPLACE),
+        "VolumeId": Property(required=True, change=REPLACE),
+        "Device": Property(change=REPLACE),
     }
 
     def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
@@ -333,8 +415,8 @@ class Key(Translated):
 
     native = KeyPair()
     properties: ClassVar = {
-        "KeyName": Property(required=True),
-        "PublicKeyMaterial": Property(required=True),
+        "KeyName": Property(required=True, change=REPLACE),
+        "PublicKeyMaterial": Property(required=True, change=REPLACE),
     }
     attributes: ClassVar = {"KeyPairId": ""}
 

@@ -20,7 +20,7 @@ from stackd import stacks
 from stackd.fault import TemplateFault
 from stackd.kinds import network
 from stackd.kinds.amazon import TAGS, Translated, made, named, parts
-from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
+from stackd.kinds.kind import IN_PLACE, REPLACE, UNSUPPORTED, Kind, Property, Task, replacing, texts
 from stackd.kinds.network import BASE
 
 VPC, TABLE, GATEWAY = "AWS::EC2::VPC", "AWS::EC2::RouteTable", "AWS::EC2::InternetGateway"
@@ -32,10 +32,10 @@ class Vpc(Kind):
     """AWS::EC2::VPC."""
 
     properties: ClassVar = {
-        "CidrBlock": Property(required=True),
-        "EnableDnsSupport": Property("boolean", default=True, allowed=(True,)),
+        "CidrBlock": Property(required=True, change=REPLACE),
+        "EnableDnsSupport": Property("boolean", default=True, allowed=(True,), change=IN_PLACE),
         "EnableDnsHostnames": Property("boolean", default=True, change=IN_PLACE),
-        "InstanceTenancy": Property(default="default", allowed=("default",)),
+        "InstanceTenancy": Property(default="default", allowed=("default",), change=IN_PLACE),
         "Tags": TAGS,
     }
     attributes: ClassVar = {
@@ -88,9 +88,9 @@ class Subnet(Kind):
     """AWS::EC2::Subnet."""
 
     properties: ClassVar = {
-        "VpcId": Property(required=True),
-        "CidrBlock": Property(required=True),
-        "AvailabilityZone": Property(),
+        "VpcId": Property(required=True, change=REPLACE),
+        "CidrBlock": Property(required=True, change=REPLACE),
+        "AvailabilityZone": Property(change=REPLACE),
         "MapPublicIpOnLaunch": Property("boolean", default=False, change=IN_PLACE),
         "Tags": TAGS,
     }
@@ -154,8 +154,8 @@ class VpcGatewayAttachment(Kind):
     """AWS::EC2::VPCGatewayAttachment: the VPC's router gets a gateway to the outer network."""
 
     properties: ClassVar = {
-        "VpcId": Property(required=True),
-        "InternetGatewayId": Property(required=True),
+        "VpcId": Property(required=True, change=REPLACE),
+        "InternetGatewayId": Property(required=True, change=IN_PLACE),
     }
 
     async def create(self, task: Task) -> str:
@@ -167,6 +167,11 @@ class VpcGatewayAttachment(Kind):
         await task.ask("PUT", f"{BASE}/routers/{router}", {"router": gateway})
         task.data["router"] = router
         return str(task.row["id"])
+
+    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+        """Verify the new gateway. All gateways lead to the same external network."""
+        del changed
+        await made(task, task.properties["InternetGatewayId"], GATEWAY)
 
     async def remove(self, task: Task) -> None:
         """Take it away, when no floating address needs it."""
@@ -206,7 +211,7 @@ async def default_network(task: Task) -> str | None:
 class RouteTable(Kind):
     """AWS::EC2::RouteTable: a name for routes of the VPC's router."""
 
-    properties: ClassVar = {"VpcId": Property(required=True), "Tags": TAGS}
+    properties: ClassVar = {"VpcId": Property(required=True, change=REPLACE), "Tags": TAGS}
     attributes: ClassVar = {"RouteTableId": ""}
 
     async def create(self, task: Task) -> str:
@@ -246,11 +251,11 @@ class Route(Kind):
     """AWS::EC2::Route."""
 
     properties: ClassVar = {
-        "RouteTableId": Property(required=True),
-        "DestinationCidrBlock": Property(required=True),
-        "GatewayId": Property(),
-        "InstanceId": Property(),
-        "NetworkInterfaceId": Property(),
+        "RouteTableId": Property(required=True, change=REPLACE),
+        "DestinationCidrBlock": Property(required=True, change=REPLACE),
+        "GatewayId": Property(change=IN_PLACE),
+        "InstanceId": Property(change=IN_PLACE),
+        "NetworkInterfaceId": Property(change=IN_PLACE),
     }
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
@@ -278,6 +283,13 @@ class Route(Kind):
         await task.ask("PUT", f"{BASE}/routers/{router}/add_extraroutes", body)
         task.data |= {"router": router, "route": route}
         return str(task.row["id"])
+
+    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+        """Point the route at its new target."""
+        del changed
+        await self.remove(task)
+        task.data.pop("route", None)
+        await self.create(task)
 
     async def remove(self, task: Task) -> None:
         """Take it away."""
@@ -334,7 +346,7 @@ class SecurityGroup(Translated):
     properties: ClassVar = {
         "GroupDescription": Property(required=True, change=IN_PLACE),
         "GroupName": Property(change=IN_PLACE),
-        "VpcId": Property(),
+        "VpcId": Property(change=REPLACE),
         "SecurityGroupIngress": Property("list", default=[], change=IN_PLACE),
         "SecurityGroupEgress": Property("list", default=[], change=IN_PLACE),
         "Tags": TAGS,
@@ -371,9 +383,10 @@ class SecurityGroupIngress(Translated):
     native = network.SecurityGroupRule()
     direction: ClassVar = "ingress"
     properties: ClassVar = {
-        "GroupId": Property(),
-        "GroupName": Property(),
-        **{name: Property() for name in (*RULE, *OTHERS["ingress"])},
+        "GroupId": Property(change=REPLACE, refers="security_group"),
+        "GroupName": Property(change=REPLACE, refers="security_group", alias_of="GroupId"),
+        **replacing(texts(*RULE, *OTHERS["ingress"])),
+        "Description": Property(change=UNSUPPORTED),
     }
 
     def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
@@ -389,8 +402,9 @@ class SecurityGroupEgress(SecurityGroupIngress):
 
     direction: ClassVar = "egress"
     properties: ClassVar = {
-        "GroupId": Property(required=True),
-        **{name: Property() for name in (*RULE, *OTHERS["egress"])},
+        "GroupId": Property(required=True, change=REPLACE),
+        **replacing(texts(*RULE, *OTHERS["egress"])),
+        "Description": Property(change=UNSUPPORTED),
     }
 
 
@@ -405,10 +419,10 @@ class NetworkInterface(Translated):
 
     native = network.Port()
     properties: ClassVar = {
-        "SubnetId": Property(required=True),
+        "SubnetId": Property(required=True, change=REPLACE),
         "Description": Property(change=IN_PLACE),
         "GroupSet": Property("list", change=IN_PLACE),
-        "PrivateIpAddress": Property(),
+        "PrivateIpAddress": Property(change=REPLACE),
         "Tags": TAGS,
     }
     attributes: ClassVar = {"Id": "", "PrimaryPrivateIpAddress": "", "PrivateIpAddress": "the same"}
@@ -442,7 +456,7 @@ class Eip(Kind):
     """AWS::EC2::EIP: its reference is the address."""
 
     properties: ClassVar = {
-        "Domain": Property(allowed=("vpc", "standard")),
+        "Domain": Property(allowed=("vpc", "standard"), change=IN_PLACE),
         "InstanceId": Property(change=IN_PLACE),
         "Tags": TAGS,
     }
@@ -485,8 +499,8 @@ class EipAssociation(Kind):
     """AWS::EC2::EIPAssociation."""
 
     properties: ClassVar = {
-        "AllocationId": Property(),
-        "EIP": Property(),
+        "AllocationId": Property(change=IN_PLACE),
+        "EIP": Property(change=IN_PLACE),
         "InstanceId": Property(change=IN_PLACE),
         "NetworkInterfaceId": Property(change=IN_PLACE),
     }
@@ -510,8 +524,10 @@ class EipAssociation(Kind):
         return str(found[0]["id"])
 
     async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
-        """Point it elsewhere."""
-        del changed
+        """Associate the requested address and port, and disassociate a previous address."""
+        if changed.keys() & {"AllocationId", "EIP"}:
+            with contextlib.suppress(NotFound):  # The previous address was already released.
+                await self.remove(task)
         await self.create(task)
 
     async def remove(self, task: Task) -> None:

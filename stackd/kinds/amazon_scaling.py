@@ -5,14 +5,32 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
+from stackd import stacks
+from stackd.environment import Environment
 from stackd.functions import has_unknown
 from stackd.kinds.amazon import TAGS, made, parts
 from stackd.kinds.amazon_compute import Instance
-from stackd.kinds.kind import Kind, Property, Task, not_built
-from stackd.kinds.scaling import AMAZON_GROUP, AutoScalingGroup, ScalingPolicy
+from stackd.kinds.kind import (
+    IN_PLACE,
+    REPLACE,
+    Kind,
+    Property,
+    Task,
+    not_built,
+    replacing,
+)
+from stackd.kinds.nested import ROLLING
+from stackd.kinds.scaling import (
+    AMAZON_GROUP,
+    MEMBER_DEFINITION,
+    PINNED,
+    AutoScalingGroup,
+    ScalingPolicy,
+)
 from stackd.wanted import MEMBERS
 
 LAUNCH, MEMBER = "AWS::AutoScaling::LaunchConfiguration", "AWS::AutoScaling::Instance"
+INSTANCE, SCALED_RESOURCE = "AWS::EC2::Instance", "OS::Heat::ScaledResource"
 ADJUSTMENTS = {
     "ChangeInCapacity": "change_in_capacity",
     "ExactCapacity": "exact_capacity",
@@ -28,9 +46,9 @@ class LaunchConfiguration(Kind):
     """AWS::AutoScaling::LaunchConfiguration."""
 
     properties: ClassVar = {
-        **{name: Instance.properties[name] for name in OF_LAUNCH},
-        "AssociatePublicIpAddress": Property("boolean"),
-        "SecurityGroups": Property("list"),
+        **replacing({name: Instance.properties[name] for name in OF_LAUNCH}),
+        "AssociatePublicIpAddress": Property("boolean", change=REPLACE),
+        "SecurityGroups": Property("list", change=REPLACE),
         **not_built("InstanceId", "KernelId", "RamDiskId"),
     }
 
@@ -43,14 +61,30 @@ class Member(Instance):
     """An instance of a group: in one of the group's subnets, by its number."""
 
     properties: ClassVar = {
-        "LaunchConfigurationName": Property(required=True),
-        "SubnetIds": Property("list"),
+        "LaunchConfigurationName": Property(required=True, change=IN_PLACE),
+        "SubnetIds": Property("list", change=IN_PLACE),
         "Tags": TAGS,
+        "RollingUpdate": Property(
+            "boolean", change=IN_PLACE, description="Whether the group has a rolling update policy."
+        ),
     }
+    reapplied = ()
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
         """As the group gives them."""
         return Kind.checked(self, given, place)
+
+    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+        """Return the update behaviours.
+
+        As in CloudFormation and Heat, a new launch configuration or subnet list replaces running
+        instances only if the group has a rolling update policy.
+        """
+        changes = Kind.change(self, before, after)
+        if after.get("RollingUpdate"):
+            launch_properties = changes.keys() & {"LaunchConfigurationName", "SubnetIds"}
+            changes |= dict.fromkeys(launch_properties, REPLACE)
+        return changes
 
     async def create(self, task: Task) -> str:
         """As its launch configuration says."""
@@ -85,6 +119,44 @@ class Instances(AutoScalingGroup):
 
     attributes: ClassVar = {"InstanceList": "their addresses, with commas between"}
 
+    async def fetch(self, task: Task) -> dict[str, Any]:
+        """Return the definition of new members, for `task.data`. Raises NotFound."""
+        definition = task.properties["resource"]
+        properties = definition["properties"]
+        member_type = _mapped_member_type(task)
+        if member_type is None:
+            rolling = {"RollingUpdate": True} if ROLLING in self.policy(task) else {}
+            return {MEMBER_DEFINITION: {**definition, "properties": properties | rolling}}
+        configuration = await made(task, properties["LaunchConfigurationName"], LAUNCH)
+        launch = {**configuration["properties"], "Tags": properties["Tags"]}
+        if subnets := properties.get("SubnetIds"):
+            launch["SubnetId"] = subnets[0]  # Heat also uses only the first subnet.
+        member = {
+            "type": member_type,
+            "properties": {name: value for name, value in launch.items() if value},
+            "metadata": configuration["metadata"],
+        }
+        return {MEMBER_DEFINITION: member}
+
+    async def prepare(self, task: Task) -> None:
+        """Resolve the member definition, then validate the nested stack."""
+        task.data |= await self.fetch(task)
+        await super().prepare(task)
+
+    async def plan(self, task: Task) -> None:
+        """Resolve the member definition, and pin the members that the update must not change."""
+        task.data |= await self.fetch(task)
+        task.data[PINNED] = {}
+        definition = task.data[MEMBER_DEFINITION]
+        if definition["type"] != MEMBER and ROLLING not in self.policy(task):
+            members = (await self.inner(task))["wanted"]["template"]["resources"]
+            task.data[PINNED] = {
+                name: _with_tags_of(definition, member)
+                for name, member in members.items()
+                if member["type"] == definition["type"]
+            }
+        await super().plan(task)
+
     async def tell(self, task: Task) -> dict[str, Any]:
         """With their addresses."""
         found = await super().tell(task)
@@ -92,17 +164,34 @@ class Instances(AutoScalingGroup):
         return {**found, "InstanceList": ",".join(addresses)}
 
 
+def _mapped_member_type(task: Task) -> str | None:
+    """Return the member type if the resource registry overrides it, otherwise None."""
+    environment = stacks.wanted_of(task.stack["wanted"]).environment
+    nested = Environment(resource_registry=environment.within(task.row["name"], task.row["kind"]))
+    for name in (SCALED_RESOURCE, INSTANCE):
+        if nested.type_of("0", name) not in {name, INSTANCE}:
+            return name
+    return None
+
+
+def _with_tags_of(definition: Mapping[str, Any], member: Mapping[str, Any]) -> dict[str, Any]:
+    properties = {name: value for name, value in member["properties"].items() if name != "Tags"}
+    if tags := definition["properties"].get("Tags"):
+        properties["Tags"] = tags
+    return {"type": member["type"], "properties": properties, "metadata": member["metadata"]}
+
+
 class Group(Instances):
     """AWS::AutoScaling::AutoScalingGroup."""
 
     words: ClassVar = {
-        "MinSize": Property("integer", required=True),
-        "MaxSize": Property("integer", required=True),
-        "DesiredCapacity": Property("integer"),
-        "LaunchConfigurationName": Property(required=True),
-        "AvailabilityZones": Property("list"),
-        "VPCZoneIdentifier": Property("list"),
-        "Cooldown": Property("integer", default=0),
+        "MinSize": Property("integer", required=True, change=IN_PLACE),
+        "MaxSize": Property("integer", required=True, change=IN_PLACE),
+        "DesiredCapacity": Property("integer", change=IN_PLACE),
+        "LaunchConfigurationName": Property(required=True, change=IN_PLACE),
+        "AvailabilityZones": Property("list", change=IN_PLACE),
+        "VPCZoneIdentifier": Property("list", change=IN_PLACE),
+        "Cooldown": Property("integer", default=0, change=IN_PLACE),
         "Tags": TAGS,
         **not_built("HealthCheckGracePeriod", "HealthCheckType", "InstanceId", "LoadBalancerNames"),
     }
@@ -136,9 +225,9 @@ class InstanceGroup(Instances):
     """OS::Heat::InstanceGroup: as many instances as its template says."""
 
     words: ClassVar = {
-        "AvailabilityZones": Property("list", required=True),
-        "LaunchConfigurationName": Property(required=True),
-        "Size": Property("integer", required=True),
+        "AvailabilityZones": Property("list", required=True, change=IN_PLACE),
+        "LaunchConfigurationName": Property(required=True, change=IN_PLACE),
+        "Size": Property("integer", required=True, change=IN_PLACE),
         "Tags": TAGS,
         **not_built("LoadBalancerNames"),
     }
@@ -156,12 +245,12 @@ class Policy(ScalingPolicy):
     """AWS::AutoScaling::ScalingPolicy."""
 
     words: ClassVar = {
-        "AutoScalingGroupName": Property(required=True),
-        "AdjustmentType": Property(required=True, allowed=tuple(ADJUSTMENTS)),
-        "ScalingAdjustment": Property("number", required=True),
-        "MinAdjustmentMagnitude": Property("integer"),
-        "MinAdjustmentStep": Property("integer", description="its older name"),
-        "Cooldown": Property("number", default=0),
+        "AutoScalingGroupName": Property(required=True, change=REPLACE),
+        "AdjustmentType": Property(required=True, allowed=tuple(ADJUSTMENTS), change=IN_PLACE),
+        "ScalingAdjustment": Property("number", required=True, change=IN_PLACE),
+        "MinAdjustmentMagnitude": Property("integer", change=IN_PLACE),
+        "MinAdjustmentStep": Property("integer", description="its older name", change=IN_PLACE),
+        "Cooldown": Property("number", default=0, change=IN_PLACE),
     }
     attributes: ClassVar = {"AlarmUrl": "where to ask for it"}
 

@@ -9,7 +9,14 @@ from collections.abc import Mapping
 from typing import Any, ClassVar
 
 from core.errors import NotFound
-from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Kind, Property, Task, not_built
+from stackd.kinds.kind import (
+    IN_PLACE,
+    REPLACE,
+    Kind,
+    Property,
+    Task,
+    not_built,
+)
 from stackd.stacks import CHECK
 
 NAME_CHARS_MAX = 64
@@ -41,7 +48,7 @@ class User(IamKind):
     """AWS::IAM::User: its name stands for it."""
 
     properties: ClassVar = {
-        "UserName": Property(),
+        "UserName": Property(change=REPLACE),
         "Path": Property(default="/", change=IN_PLACE),
         **not_built("Groups", "LoginProfile", "ManagedPolicyArns", "Policies"),
     }
@@ -76,8 +83,8 @@ class AccessKey(IamKind):
     """AWS::IAM::AccessKey: another `Serial` is another key."""
 
     properties: ClassVar = {
-        "UserName": NEEDED_TEXT,
-        "Serial": Property("integer"),
+        "UserName": Property(required=True, change=REPLACE),
+        "Serial": Property("integer", change=REPLACE),
         "Status": Property(default="Active", allowed=("Active", "Inactive"), change=IN_PLACE),
     }
     attributes: ClassVar = {"SecretAccessKey": "", "UserName": ""}

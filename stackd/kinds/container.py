@@ -16,8 +16,8 @@ from stackd.containers import account_of, path_of
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds.amazon import Translated, parts
-from stackd.kinds.kind import IN_PLACE, Kind, Property, Task, not_built
-from stackd.stacks import CHECK
+from stackd.kinds.kind import IN_PLACE, REPLACE, Kind, Property, Task, not_built
+from stackd.stacks import ADOPT, CHECK
 
 META = "X-Container-Meta-"
 MARK = f"{META}Stack-Resource"
@@ -33,7 +33,7 @@ class Container(Kind):
     """OS::Swift::Container."""
 
     properties: ClassVar = {
-        "name": Property(),
+        "name": Property(change=REPLACE),
         "X-Container-Read": Property(change=IN_PLACE),
         "X-Container-Write": Property(change=IN_PLACE),
         "X-Container-Meta": Property("map", default={}, change=IN_PLACE),
@@ -84,6 +84,8 @@ class Container(Kind):
         headers[MARK] = task.data["mark"]
         if seen.status != 404 and _is_ours(task, seen):
             return (await _ask(task, "POST", headers=headers)).status < 300
+        if seen.status == 404 and task.row["action"] == ADOPT:
+            raise NotFound("NotFound", f"Cannot adopt container {task.id}: it does not exist.")
         if seen.status == 404:
             headers["If-None-Match"] = "*"  # somebody may be faster: then it is theirs
             if (await _ask(task, "PUT", headers=headers)).status == 201:
@@ -179,7 +181,7 @@ class Bucket(Translated):
 
     native = Container()
     properties: ClassVar = {
-        "BucketName": Property(),
+        "BucketName": Property(change=REPLACE),
         "AccessControl": Property(allowed=("Private",), change=IN_PLACE),
         **{name: Property("map", change=IN_PLACE) for name in SO_ANYWAY},
     }

@@ -16,7 +16,7 @@ from core.errors import NotFound, Refused
 from core.rows import Row
 from stackd import configs, deployments, stacks
 from stackd.functions import UNKNOWN
-from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
+from stackd.kinds.kind import IN_PLACE, REPLACE, Kind, Property, Task
 from stackd.kinds.nested import ResourceGroup
 from stackd.kinds.waiting import Handle
 from stackd.wanted import LATER
@@ -33,14 +33,14 @@ class Deployment(Handle):
     only_waits = any_attribute = True
     properties: ClassVar = {
         "config": Property(change=IN_PLACE),
-        "server": Property(required=True),
+        "server": Property(required=True, change=REPLACE),
         "input_values": Property("map", default={}, change=IN_PLACE),
         "actions": Property(
             "list", default=[stacks.CREATE, stacks.UPDATE], change=IN_PLACE, allowed=ACTIONS
         ),
         "name": Property(change=IN_PLACE),
         "signal_transport": Property(
-            default=TRANSPORTS[0], allowed=TRANSPORTS, unbuilt=("ZAQAR_SIGNAL",)
+            default=TRANSPORTS[0], allowed=TRANSPORTS, unbuilt=("ZAQAR_SIGNAL",), change=REPLACE
         ),
     }
     attributes: ClassVar = {

@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 from stackd.kinds.api import ApiKind
 from stackd.kinds.identity import PROJECTS
-from stackd.kinds.kind import IN_PLACE, Property, Task
+from stackd.kinds.kind import IN_PLACE, REPLACE, Property, Task
 from stackd.kinds.server import BASE
 
 
@@ -24,16 +24,16 @@ class Flavor(ApiKind):
     told_as: ClassVar = {"is_public": "os-flavor-access:is_public"}
     attributes: ClassVar = {"is_public": "whether all projects have it", "extra_specs": ""}
     properties: ClassVar = {
-        "name": Property(),
-        "flavorid": Property(),
-        "ram": Property("integer", required=True, description="MiB"),
-        "vcpus": Property("integer", required=True),
-        "disk": Property("integer", default=0, description="GiB"),
-        "swap": Property("integer", default=0, description="MiB"),
-        "ephemeral": Property("integer", default=0, description="GiB"),
-        "rxtx_factor": Property("number", default=1.0),
+        "name": Property(change=REPLACE),
+        "flavorid": Property(change=REPLACE),
+        "ram": Property("integer", required=True, description="MiB", change=REPLACE),
+        "vcpus": Property("integer", required=True, change=REPLACE),
+        "disk": Property("integer", default=0, description="GiB", change=REPLACE),
+        "swap": Property("integer", default=0, description="MiB", change=REPLACE),
+        "ephemeral": Property("integer", default=0, description="GiB", change=REPLACE),
+        "rxtx_factor": Property("number", default=1.0, change=REPLACE),
         "extra_specs": Property("map", default={}, change=IN_PLACE),
-        "is_public": Property("boolean", default=True),
+        "is_public": Property("boolean", default=True, change=REPLACE),
         "tenants": Property(
             "list", default=[], change=IN_PLACE, description="projects that have it"
         ),

@@ -12,7 +12,16 @@ from core.rows import Row
 from stackd import configs, deployments, guest_text
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN, has_unknown
-from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Kind, Property, Task, not_built, texts
+from stackd.kinds.kind import (
+    IN_PLACE,
+    NEEDED_TEXT,
+    REPLACE,
+    Kind,
+    Property,
+    Task,
+    not_built,
+    texts,
+)
 from stackd.parameters import TYPES, converted
 from stackd.template import section
 
@@ -52,13 +61,15 @@ class RandomString(Kind):
     """OS::Heat::RandomString."""
 
     properties: ClassVar = {
-        "length": Property("integer", default=32, least=1, most=LENGTH_MAX),
+        "length": Property("integer", default=32, least=1, most=LENGTH_MAX, change=REPLACE),
         "character_classes": Property(
-            "list", parts={"class": Property(allowed=tuple(CLASSES)), "min": LEAST}
+            "list", parts={"class": Property(allowed=tuple(CLASSES)), "min": LEAST}, change=REPLACE
         ),
-        "character_sequences": Property("list", parts={"sequence": NEEDED_TEXT, "min": LEAST}),
-        "sequence": Property(allowed=tuple(CLASSES)),
-        "salt": Property(),
+        "character_sequences": Property(
+            "list", parts={"sequence": NEEDED_TEXT, "min": LEAST}, change=REPLACE
+        ),
+        "sequence": Property(allowed=tuple(CLASSES), change=REPLACE),
+        "salt": Property(change=REPLACE),
     }
     attributes: ClassVar = {"value": "the text"}
 
@@ -131,11 +142,11 @@ class SoftwareConfig(Kind):
     """OS::Heat::SoftwareConfig: a text that never changes."""
 
     properties: ClassVar = {
-        "group": Property(default="Heat::Ungrouped"),
-        "config": Property(default=""),
-        "options": Property("map", default={}),
-        "inputs": Property("list", default=[], parts=INPUT),
-        "outputs": Property("list", default=[], parts=OUTPUT),
+        "group": Property(default="Heat::Ungrouped", change=REPLACE),
+        "config": Property(default="", change=REPLACE),
+        "options": Property("map", default={}, change=REPLACE),
+        "inputs": Property("list", default=[], parts=INPUT, change=REPLACE),
+        "outputs": Property("list", default=[], parts=OUTPUT, change=REPLACE),
     }
     attributes: ClassVar = {"config": "the text"}
     structured: ClassVar[bool] = False
@@ -177,7 +188,10 @@ class StructuredConfig(SoftwareConfig):
     """OS::Heat::StructuredConfig: the same with an object or a list instead of a text."""
 
     structured = True
-    properties: ClassVar = {**SoftwareConfig.properties, "config": Property("any", default={})}
+    properties: ClassVar = {
+        **SoftwareConfig.properties,
+        "config": Property("any", default={}, change=REPLACE),
+    }
 
     def text(self, given: Mapping[str, Any]) -> str:
         """As it is kept."""
@@ -193,7 +207,9 @@ class SoftwareComponent(SoftwareConfig):
 
     structured, group = True, deployments.COMPONENT
     properties: ClassVar = {
-        "configs": Property("list", required=True, description="actions, config, tool"),
+        "configs": Property(
+            "list", required=True, description="actions, config, tool", change=REPLACE
+        ),
         **{name: SoftwareConfig.properties[name] for name in ("inputs", "outputs", "options")},
     }
     attributes: ClassVar = {"configs": "all of them", "config": "the same in an object"}
@@ -226,7 +242,7 @@ class SoftwareComponent(SoftwareConfig):
 class CloudConfig(SoftwareConfig):
     """OS::Heat::CloudConfig: settings for cloud-init."""
 
-    properties: ClassVar = {"cloud_config": Property("map", default={})}
+    properties: ClassVar = {"cloud_config": Property("map", default={}, change=REPLACE)}
 
     def text(self, given: Mapping[str, Any]) -> str:
         """As cloud-init knows them."""
@@ -237,8 +253,8 @@ class MultipartMime(SoftwareConfig):
     """OS::Heat::MultipartMime: several texts for cloud-init in one."""
 
     properties: ClassVar = {
-        "parts": Property("list", default=[], parts=PART),
-        "group": Property(default="Heat::Ungrouped"),
+        "parts": Property("list", default=[], parts=PART, change=REPLACE),
+        "group": Property(default="Heat::Ungrouped", change=REPLACE),
     }
 
     async def create(self, task: Task) -> str:
@@ -352,7 +368,7 @@ class TestResource(Waiting):
         """It is replaced when it says so."""
         found = super().change(before, after)
         if found and (after.get("update_replace") or "update_replace_value" in found):
-            return dict.fromkeys(found, "replace")
+            return dict.fromkeys(found, REPLACE)
         return found
 
     def wait_s(self, task: Task, action: str) -> float:

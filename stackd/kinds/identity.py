@@ -10,14 +10,15 @@ from core.errors import NotFound
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds.api import ApiKind, told
-from stackd.kinds.kind import IN_PLACE, Property, Task
+from stackd.kinds.kind import IN_PLACE, REPLACE, UNSUPPORTED, Property, Task
 
 BASE = "/identity/v3"
 PROJECTS = f"{BASE}/projects"
 TEXT = Property(change=IN_PLACE)
 DESCRIPTION = Property(default="", change=IN_PLACE)
 ENABLED = Property("boolean", default=True, change=IN_PLACE)
-DOMAIN = Property(default="default")
+# Heat tries to change the domain in place, and Keystone rejects that.
+DOMAIN = Property(default="default", change=UNSUPPORTED, refers="domain")
 ROLES = Property("list", default=[], change=IN_PLACE, description="role, with project or domain")
 
 
@@ -72,7 +73,7 @@ class Project(IdentityKind):
         "domain": DOMAIN,
         "description": DESCRIPTION,
         "enabled": ENABLED,
-        "parent": Property(),
+        "parent": Property(change=REPLACE, refers="project"),
         "tags": Property("list", default=[], change=IN_PLACE),
     }
     attributes: ClassVar = told(
@@ -84,7 +85,7 @@ class Role(IdentityKind):
     """OS::Keystone::Role; one without a domain is everybody's."""
 
     path, singular = f"{BASE}/roles", "role"
-    properties: ClassVar = {"name": TEXT, "domain": Property()}
+    properties: ClassVar = {"name": TEXT, "domain": Property(change=REPLACE, refers="domain")}
     attributes: ClassVar = told("name", "domain_id")
 
 
@@ -94,7 +95,7 @@ class Region(IdentityKind):
     path, singular = f"{BASE}/regions", "region"
     names: ClassVar = {"parent_region": "parent_region_id"}
     properties: ClassVar = {
-        "id": Property(),
+        "id": Property(change=REPLACE),
         "parent_region": TEXT,
         "description": DESCRIPTION,
         "enabled": ENABLED,
@@ -223,7 +224,10 @@ class UserRoles(Holder):
     """OS::Keystone::UserRoleAssignment: roles of a user who is there."""
 
     path, singular = f"{BASE}/users", "user"
-    properties: ClassVar = {"user": Property(required=True), "roles": ROLES}
+    properties: ClassVar = {
+        "user": Property(required=True, change=REPLACE, refers="user"),
+        "roles": ROLES,
+    }
 
     async def create(self, task: Task) -> str:
         """Give them."""
@@ -250,7 +254,10 @@ class GroupRoles(UserRoles):
     """OS::Keystone::GroupRoleAssignment: the same for a group."""
 
     path, singular = f"{BASE}/groups", "group"
-    properties: ClassVar = {"group": Property(required=True), "roles": ROLES}
+    properties: ClassVar = {
+        "group": Property(required=True, change=REPLACE, refers="group"),
+        "roles": ROLES,
+    }
 
 
 KINDS = {

@@ -24,7 +24,9 @@ from stackd.functions import UNKNOWN, has_unknown
 from stackd.service import Service
 from stackd.template import nearest
 
-IN_PLACE, REPLACE = "in place", "replace"
+# Update behaviours. UNSUPPORTED rejects the update: upstream either forbids the change, or applies
+# it in place in a way that is not implemented here.
+IN_PLACE, REPLACE, UNSUPPORTED = "in place", "replace", "unsupported"
 REQUESTS_MAX = 1000  # of one task: each item of a list may be one, while all other writers wait
 
 
@@ -36,27 +38,46 @@ class Property(msgspec.Struct, frozen=True):
     """What a property may be, and what its change does to the resource. `kind` is text, number, integer, boolean, list or map.
 
     Of a list `allowed` and `parts` say what its items may be; `least` and `most` bound a number. `unbuilt` are values that Heat allows, too.
+
+    `change` is the update behaviour. Every top-level property must declare one; parts have none.
+    `refers` is the type of object that the value identifies by name or ID (see `references`).
+    `alias_of` is the sibling property for which this one is an alternative spelling.
     """
 
     kind: str = "text"
     required: bool = False
     default: Any = None
-    change: str = REPLACE
+    change: str | None = None
     allowed: tuple[Any, ...] = ()
     description: str = ""
     parts: Mapping[str, Property] | None = None
     least: float | None = None
     most: float | None = None
     unbuilt: tuple[str, ...] = ()
+    refers: str = ""
+    alias_of: str = ""
 
 
-NOT_BUILT = Property("none")  # Heat has it, and no service here could do what it says
+# A property of Heat that no service here implements.
+NOT_BUILT = Property("none", change=UNSUPPORTED)
 ANY_TEXT, NEEDED_TEXT = Property(), Property(required=True)
 
 
 def texts(*names: str) -> dict[str, Property]:
     """Parts that are texts, and may be missing."""
     return dict.fromkeys(names, ANY_TEXT)
+
+
+def replacing(properties: Mapping[str, Property]) -> dict[str, Property]:
+    """Return copies of `properties` that declare replacement as their update behaviour."""
+    return {
+        name: msgspec.structs.replace(schema, change=REPLACE) for name, schema in properties.items()
+    }
+
+
+def is_empty(value: Any) -> bool:
+    """Return True if `value` means the same as an omitted property."""
+    return value is None or value is False or value in ("", [], {})
 
 
 def not_built(*names: str) -> dict[str, Property]:
@@ -194,6 +215,9 @@ class Kind:
     only_waits: ClassVar[bool] = (
         False  # while it is not ready: nothing is broken off when it is changed
     )
+    # Properties to apply again if the resource returns to service after `gives_room` detached
+    # something from it. If empty, such a resource cannot return and is created again.
+    reapplied: ClassVar[tuple[str, ...]] = ()
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
         """Properties in their own types, with defaults. Raises TemplateFault."""
@@ -213,10 +237,15 @@ class Kind:
         """What each property that is other than it was does: in place, or the resource is replaced. Pure: a preview and an update ask the same."""
         names = sorted(before.keys() | after.keys())
         return {
-            name: self.properties[name].change if name in self.properties else IN_PLACE
+            name: self._update_behaviour(name)
             for name in names
             if not _is_same(self.properties.get(name), before.get(name), after.get(name))
         }
+
+    def _update_behaviour(self, name: str) -> str:
+        if name not in self.properties:  # A template parameter, or internal to the engine.
+            return IN_PLACE
+        return self.properties[name].change or UNSUPPORTED
 
     def foretold(self, told: Row, after: Mapping[str, Any], changed: Collection[str]) -> Row:
         """Its attributes when these properties have been changed in place; UNKNOWN those that will be others. Pure."""
@@ -306,6 +335,8 @@ class Kind:
 
 def _is_same(one: Property | None, kept: Any, now: Any) -> bool:
     """What was kept is read as it would be today: an earlier schema may have left its parts as they were written."""
+    if one is not None and one.change != IN_PLACE and is_empty(kept) and is_empty(now):
+        return True
     if kept != now and kept is not None and one is not None and one.parts:
         with contextlib.suppress(TemplateFault):  # then it is another
             kept = fitted(one, kept, "")

@@ -20,7 +20,14 @@ from stackd.environment import Environment
 from stackd.expressions import Expressions
 from stackd.fault import TemplateFault
 from stackd.functions import RESULT_CHARS_MAX, UNKNOWN, attributes_in, has_unknown, weight
-from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Kind, Property, Task, fitted
+from stackd.kinds.kind import (
+    IN_PLACE,
+    NEEDED_TEXT,
+    Kind,
+    Property,
+    Task,
+    fitted,
+)
 from stackd.languages import parsed
 from stackd.restoration import MEMBERSHIP
 from stackd.template import GUESS, VERSION, VERSIONS, loaded, section
@@ -35,6 +42,7 @@ MEMBER = {"type": NEEDED_TEXT, "properties": Property("map"), "metadata": Proper
 SIZES = ("count", "index_var", "min_size", "max_size", "desired_capacity")  # what `members` asks
 EMPTY = {"number": 0, "boolean": False, "json": "{}"}  # values of parameters, where that is not ""
 RESTORED = "OS::restored"  # why it is changed when a restoration has not come to it yet
+TEMPLATE_PATH = "OS::template"  # Reported as changed if the type resolves to another file.
 ROLLING, BATCH = "rolling_update", "batch_create"
 BATCHES = Property(
     "map",
@@ -223,7 +231,8 @@ class Nested(Kind):
         told = {**outputs.values, "outputs": outputs.values}
         told = {"stack_name": inner["name"], "OS::stack_id": inner["id"], **told}
         if asked := _asked(task):
-            told[MEMBERS] = {row["name"]: _told(row) for row in held if row["name"] in asked}
+            current = (row for row in held if not row["replaced"])
+            told[MEMBERS] = {row["name"]: _told(row) for row in current if row["name"] in asked}
         return {**told, FAILURES: outputs.failures} if outputs.failures else told
 
     def _inside(self, task: Task, template: dict[str, Any], parameters: dict[str, Any]) -> Wanted:
@@ -251,7 +260,9 @@ class Stack(Nested):
         "template": Property(required=True, change=IN_PLACE),
         "parameters": Property("map", default={}, change=IN_PLACE),
         "timeout": Property("integer", change=IN_PLACE),
-        "context": Property("map", default={}, description="region_name: this cloud's own"),
+        "context": Property(
+            "map", default={}, description="region_name: this cloud's own", change=IN_PLACE
+        ),
     }
     attributes: ClassVar = {"stack_name": "", "outputs": "all of them"}
 
@@ -423,6 +434,7 @@ class ResourceGroup(Nested):
             before, held = _removed(task), await self.held(task)
             gone = {row["name"] for row in held if asked & {row["name"], str(_reference(row))}}
             kept = task.properties["removal_policies_mode"] == "append"
+            task.data.setdefault(stacks.GONE_BEFORE, sorted(before))
             task.data["gone"] = sorted(gone | (before if kept else before & asked))
 
     async def held(self, task: Task) -> list[Row]:

@@ -7,7 +7,17 @@ from typing import Any, ClassVar
 
 from stackd.fault import TemplateFault
 from stackd.kinds.api import ApiKind, told
-from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, REPLACE, Property, Task, not_built, texts
+from stackd.kinds.kind import (
+    IN_PLACE,
+    NEEDED_TEXT,
+    REPLACE,
+    UNSUPPORTED,
+    Property,
+    Task,
+    not_built,
+    replacing,
+    texts,
+)
 
 BASE = "/network/v2.0"
 TEXT, FLAG = Property(change=IN_PLACE), Property("boolean", change=IN_PLACE)
@@ -15,9 +25,10 @@ NUMBER = Property("integer", change=IN_PLACE)
 LIST, MAP = Property("list", change=IN_PLACE), Property("map", change=IN_PLACE)
 ALWAYS = "REPLACE_ALWAYS"
 MORE = {"value_specs": MAP, "tags": LIST}
-ZONED = {"tenant_id": Property(), "availability_zone_hints": Property("list")}
+ZONED = replacing({"tenant_id": Property(), "availability_zone_hints": Property("list")})
+FIXED_ZONE_HINTS = {"availability_zone_hints": Property("list", change=UNSUPPORTED)}
 ROUTE = dict.fromkeys(("destination", "nexthop"), NEEDED_TEXT)
-IPV6_MODE = Property(allowed=("dhcpv6-stateful", "dhcpv6-stateless", "slaac"))
+IPV6_MODE = Property(allowed=("dhcpv6-stateful", "dhcpv6-stateless", "slaac"), change=REPLACE)
 PORT_NUMBER = Property("integer", least=0, most=65_535)
 RULE = {
     **texts("description", "protocol", "remote_ip_prefix"),
@@ -166,11 +177,14 @@ class ProviderNet(Net):
     }
     properties: ClassVar = {
         **Net.properties,
+        **FIXED_ZONE_HINTS,
         "network_type": Property(
-            required=True, allowed=("local", "vlan", "vxlan", "gre", "geneve", "flat")
+            required=True,
+            allowed=("local", "vlan", "vxlan", "gre", "geneve", "flat"),
+            change=UNSUPPORTED,
         ),
-        "physical_network": Property(),
-        "segmentation_id": Property("integer"),
+        "physical_network": Property(change=UNSUPPORTED),
+        "segmentation_id": Property("integer", change=UNSUPPORTED),
         "router_external": Property("boolean", default=False, change=IN_PLACE),
         "shared": Property("boolean", default=True, change=IN_PLACE),
     }
@@ -195,11 +209,11 @@ class Subnet(NetworkKind):
     )
     properties: ClassVar = {
         **MORE,
-        "network": Property(),
-        "network_id": Property(),
-        "subnetpool": Property(),
-        "prefixlen": Property("integer", least=0),
-        "cidr": Property(),
+        "network": Property(change=REPLACE, refers="network"),
+        "network_id": Property(change=REPLACE, refers="network", alias_of="network"),
+        "subnetpool": Property(change=REPLACE, refers="subnetpool"),
+        "prefixlen": Property("integer", least=0, change=REPLACE),
+        "cidr": Property(change=REPLACE),
         "name": TEXT,
         "gateway_ip": TEXT,
         "enable_dhcp": Property("boolean", default=True, change=IN_PLACE),
@@ -208,10 +222,10 @@ class Subnet(NetworkKind):
             "list", change=IN_PLACE, parts=dict.fromkeys(("start", "end"), NEEDED_TEXT)
         ),
         "host_routes": Property("list", change=IN_PLACE, parts=ROUTE),
-        "ip_version": Property("integer", default=4, allowed=(4, 6)),
+        "ip_version": Property("integer", default=4, allowed=(4, 6), change=REPLACE),
         "ipv6_ra_mode": IPV6_MODE,
         "ipv6_address_mode": IPV6_MODE,
-        "tenant_id": Property(),
+        "tenant_id": Property(change=REPLACE),
         **not_built("segment"),
     }
 
@@ -251,8 +265,8 @@ class SubnetPool(SharedKind):
         "is_default": FLAG,
         "max_prefixlen": NUMBER,
         "min_prefixlen": NUMBER,
-        "shared": Property("boolean"),
-        "tenant_id": Property(),
+        "shared": Property("boolean", change=REPLACE),
+        "tenant_id": Property(change=REPLACE),
         **not_built("address_scope"),
     }
 
@@ -282,8 +296,8 @@ class Port(NetworkKind):
     )
     properties: ClassVar = {
         **MORE,
-        "network": Property(),
-        "network_id": Property(),
+        "network": Property(change=REPLACE, refers="network"),
+        "network_id": Property(change=REPLACE, refers="network", alias_of="network"),
         "name": TEXT,
         **OF_PORT,
         "fixed_ips": Property(
@@ -405,10 +419,10 @@ class SecurityGroupRule(NetworkKind):
 
     path, singular = f"{BASE}/security-group-rules", "security_group_rule"
     properties: ClassVar = {
-        "security_group": Property(required=True),
-        **RULE,
-        "protocol": Property(default="tcp", description="empty: all of them"),
-        "remote_group": Property(),
+        "security_group": Property(required=True, change=REPLACE, refers="security_group"),
+        **replacing(RULE),
+        "protocol": Property(default="tcp", description="empty: all of them", change=REPLACE),
+        "remote_group": Property(change=REPLACE, refers="security_group"),
     }
 
     async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:

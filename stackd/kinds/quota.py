@@ -10,13 +10,16 @@ from core.errors import NotFound
 from stackd.fault import TemplateFault
 from stackd.kinds.api import ApiKind
 from stackd.kinds.identity import PROJECTS
-from stackd.kinds.kind import IN_PLACE, Property, Task, not_built
+from stackd.kinds.kind import IN_PLACE, REPLACE, Property, Task, not_built
 
 
 def limits(*names: str) -> dict[str, Property]:
     """A project, and what it may have."""
     limit = Property("integer", change=IN_PLACE, least=-1, description="-1: as much as there is")
-    return {"project": Property(required=True), **dict.fromkeys(names, limit)}
+    return {
+        "project": Property(required=True, change=REPLACE, refers="project"),
+        **dict.fromkeys(names, limit),
+    }
 
 
 class Quota(ApiKind):

@@ -9,8 +9,25 @@ from urllib.parse import quote
 from core.errors import NotFound
 from stackd.kinds.amazon_network import outer_network
 from stackd.kinds.api import told
-from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, Property, Task, not_built, texts
-from stackd.kinds.network import BASE, MORE, NUMBER, ROUTE, TEXT, ZONED, NetworkKind
+from stackd.kinds.kind import (
+    IN_PLACE,
+    REPLACE,
+    UNSUPPORTED,
+    Property,
+    Task,
+    not_built,
+    texts,
+)
+from stackd.kinds.network import (
+    BASE,
+    FIXED_ZONE_HINTS,
+    MORE,
+    NUMBER,
+    ROUTE,
+    TEXT,
+    ZONED,
+    NetworkKind,
+)
 
 GATEWAY = {
     **texts("network", "network_id"),
@@ -31,10 +48,11 @@ class Router(NetworkKind):
         "name": TEXT,
         "external_gateway_info": Property("map", change=IN_PLACE, parts=GATEWAY),
         **ZONED,
+        **FIXED_ZONE_HINTS,
         **not_built("l3_agent_id", "l3_agent_ids"),
         "admin_state_up": Property("boolean", default=True, change=IN_PLACE),
-        "distributed": Property("boolean"),
-        "ha": Property("boolean"),
+        "distributed": Property("boolean", change=REPLACE),
+        "ha": Property("boolean", change=REPLACE),
     }
 
     async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
@@ -57,12 +75,12 @@ class RouterInterface(NetworkKind):
     path, singular = f"{BASE}/routers", "router"
     needed = (("router", "router_id"), ("subnet", "subnet_id", "port", "port_id"))
     properties: ClassVar = {
-        "router": Property(),
-        "router_id": Property(),
-        "subnet": Property(),
-        "subnet_id": Property(),
-        "port": Property(),
-        "port_id": Property(),
+        "router": Property(change=REPLACE, refers="router"),
+        "router_id": Property(change=REPLACE, refers="router", alias_of="router"),
+        "subnet": Property(change=REPLACE, refers="subnet"),
+        "subnet_id": Property(change=REPLACE, refers="subnet", alias_of="subnet"),
+        "port": Property(change=REPLACE, refers="port"),
+        "port_id": Property(change=REPLACE, refers="port", alias_of="port"),
     }
 
     async def create(self, task: Task) -> str:
@@ -116,7 +134,7 @@ class ExtraRouteSet(NetworkKind):
 
     path, singular = f"{BASE}/routers", "router"
     properties: ClassVar = {
-        "router": Property(required=True),
+        "router": Property(required=True, change=REPLACE, refers="router"),
         "routes": Property("list", default=[], change=IN_PLACE, parts=ROUTE),
     }
 
@@ -165,7 +183,10 @@ class ExtraRouteSet(NetworkKind):
 class ExtraRoute(ExtraRouteSet):
     """OS::Neutron::ExtraRoute: a set of one."""
 
-    words: ClassVar = {"router_id": NEEDED_TEXT, **ROUTE}
+    words: ClassVar = {
+        "router_id": Property(required=True, change=REPLACE, refers="router"),
+        **dict.fromkeys(ROUTE, Property(required=True, change=IN_PLACE)),
+    }
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
         """As a set."""
@@ -179,9 +200,9 @@ class RouterGateway(NetworkKind):
     path, singular = f"{BASE}/routers", "router"
     needed = (("network", "network_id"),)
     properties: ClassVar = {
-        "router_id": Property(required=True),
-        "network": Property(),
-        "network_id": Property(),
+        "router_id": Property(required=True, change=REPLACE, refers="router"),
+        "network": Property(change=REPLACE, refers="network"),
+        "network_id": Property(change=REPLACE, refers="network", alias_of="network"),
     }
 
     async def create(self, task: Task) -> str:
@@ -240,14 +261,16 @@ class FloatingIP(NetworkKind):
     needed: ClassVar[tuple[tuple[str, ...], ...]] = (("floating_network", "floating_network_id"),)
     properties: ClassVar = {
         **MORE,
-        "floating_network": Property(),
-        "floating_network_id": Property(),
-        "floating_subnet": Property(),
+        "floating_network": Property(change=REPLACE, refers="network"),
+        "floating_network_id": Property(
+            change=REPLACE, refers="network", alias_of="floating_network"
+        ),
+        "floating_subnet": Property(change=REPLACE, refers="subnet"),
         "port_id": TEXT,
         "fixed_ip_address": TEXT,
-        "floating_ip_address": Property(),
-        "dns_name": Property(),
-        "dns_domain": Property(),
+        "floating_ip_address": Property(change=REPLACE),
+        "dns_name": Property(change=UNSUPPORTED),
+        "dns_domain": Property(change=UNSUPPORTED),
     }
 
     async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
@@ -265,7 +288,7 @@ class FloatingIPAssociation(NetworkKind):
 
     path, singular = f"{BASE}/floatingips", "floatingip"
     properties: ClassVar = {
-        "floatingip_id": Property(required=True),
+        "floatingip_id": Property(required=True, change=REPLACE),
         "port_id": Property(required=True, change=IN_PLACE),
         "fixed_ip_address": TEXT,
     }
@@ -312,7 +335,7 @@ class PortForward(NetworkKind):
 
     path, singular = f"{BASE}/floatingips", "port_forwarding"
     properties: ClassVar = {
-        "floating_ip": NEEDED_TEXT,
+        "floating_ip": Property(required=True, change=REPLACE),
         "internal_port": Property(required=True, change=IN_PLACE),
         "internal_ip_address": Property(required=True, change=IN_PLACE),
         "internal_port_number": NUMBER,
@@ -362,7 +385,7 @@ class ServerFloatingIP(FloatingIP):
     """OS::Nova::FloatingIP: as older templates call one."""
 
     needed = ()
-    properties: ClassVar = {"pool": Property()}
+    properties: ClassVar = {"pool": Property(change=REPLACE, refers="network")}
     told_as: ClassVar = {"ip": "floating_ip_address", "pool": "floating_network_id"}
     attributes: ClassVar = {"ip": "the address", "pool": "its network"}
 
@@ -376,8 +399,8 @@ class ServerFloatingIPAssociation(FloatingIPAssociation):
     """OS::Nova::FloatingIPAssociation: to the first port of a server."""
 
     properties: ClassVar = {
-        "floating_ip": Property(required=True),
-        "server_id": Property(required=True),
+        "floating_ip": Property(required=True, change=REPLACE),
+        "server_id": Property(required=True, change=IN_PLACE),
     }
 
     async def create(self, task: Task) -> str:

@@ -16,12 +16,15 @@ from core.rows import Row
 from stackd import restoration, stacks
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
-from stackd.kinds.kind import IN_PLACE, Kind, Property, Task
+from stackd.kinds.kind import IN_PLACE, REPLACE, Kind, Property, Task
 from stackd.kinds.nested import BATCHES, GROUP_MAX, ROLLING, ResourceGroup
 from stackd.kinds.waiting import Handle
 
 AMAZON_GROUP = "AWS::AutoScaling::AutoScalingGroup"
 CHANGE, EXACT, PERCENT = "change_in_capacity", "exact_capacity", "percent_change_in_capacity"
+# Keys in the data of a group of instances: the definition of new members, and by member name the
+# definitions that predate a change of the launch configuration.
+MEMBER_DEFINITION, PINNED = "member_definition", "pinned"
 
 
 class AutoScalingGroup(ResourceGroup):
@@ -71,13 +74,23 @@ class AutoScalingGroup(ResourceGroup):
 
     def members(self, task: Task) -> tuple[int, Mapping[str, Any], str, set[str]]:
         """As a group of like resources; the oldest stay longest."""
-        return self.size(task), task.properties["resource"], "%index%", set()
+        definition = task.data.get(MEMBER_DEFINITION) or task.properties["resource"]
+        return self.size(task), definition, "%index%", set()
+
+    def resources(self, task: Task) -> dict[str, Any]:
+        """Return the member definitions by name. Pinned members keep their definition."""
+        pinned = task.data.get(PINNED, {})
+        members = super().resources(task)
+        return {name: pinned.get(name, definition) for name, definition in members.items()}
 
     async def plan(self, task: Task) -> None:
         """A size that could not be reached is given up."""
         before = task.data.pop("before", None)
         if task.row["status"] == stacks.FAILED and before is not None:
             task.data["size"] = before
+        if pinned := task.data.get(PINNED):
+            names = {row["name"] for row in await self.held(task)}
+            task.data[PINNED] = {name: pinned[name] for name in pinned.keys() & names}
         await super().plan(task)
 
     async def tell(self, task: Task) -> dict[str, Any]:
@@ -90,7 +103,7 @@ class ScalingPolicy(Handle):
     """OS::Heat::ScalingPolicy."""
 
     properties: ClassVar = {
-        "auto_scaling_group_id": Property(required=True),
+        "auto_scaling_group_id": Property(required=True, change=REPLACE),
         "adjustment_type": Property(
             required=True, allowed=(CHANGE, EXACT, PERCENT), change=IN_PLACE
         ),

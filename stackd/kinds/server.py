@@ -23,7 +23,16 @@ from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds import waiting
 from stackd.kinds.api import ApiKind
-from stackd.kinds.kind import IN_PLACE, NEEDED_TEXT, REPLACE, Property, Task, not_built, texts
+from stackd.kinds.kind import (
+    IN_PLACE,
+    NEEDED_TEXT,
+    REPLACE,
+    UNSUPPORTED,
+    Property,
+    Task,
+    not_built,
+    texts,
+)
 from stackd.kinds.network import BASE as NETWORKS
 from stackd.kinds.network import OF_PORT, Port, group
 from stackd.kinds.volume import IMAGES, image, is_shared
@@ -41,7 +50,9 @@ ACTED = {SUSPEND: "SUSPENDED", RESUME: "ACTIVE"}  # a server's status after an a
 
 
 INTERFACE = {
-    **texts("port", "network", "uuid", "subnet", "fixed_ip", "floating_ip", "tag"),
+    **texts("fixed_ip", "floating_ip", "tag"),
+    **{name: Property(refers=name) for name in ("port", "network", "subnet")},
+    "uuid": Property(refers="network", alias_of="network"),
     "allocate_network": Property(allowed=("none", "auto")),
     "port_extra_properties": Property("map", parts=OF_PORT),
 }
@@ -53,7 +64,9 @@ OLD_DISK = {
 }
 DISK = {
     **OLD_DISK,
-    **texts("device_name", "device_type", "disk_bus", "image", "image_id", "volume_type"),
+    **texts("device_name", "device_type", "disk_bus"),
+    **{name: Property(refers=name) for name in ("image", "volume_type")},
+    "image_id": Property(refers="image", alias_of="image"),
     **dict.fromkeys(("boot_index", "swap_size", "ephemeral_size"), Property("integer")),
     "ephemeral_format": Property(allowed=("ext2", "ext3", "ext4", "xfs", "ntfs")),
 }
@@ -100,22 +113,25 @@ class Server(ApiKind):
     """OS::Nova::Server."""
 
     path, singular = f"{BASE}/servers", "server"
+    reapplied = ("networks",)
     busy, failed = frozenset({"BUILD", "REBUILD", "RESIZE", "REBOOT"}), frozenset({"ERROR"})
     properties: ClassVar = {
         "name": Property(change=IN_PLACE),
-        "image": Property(change=IN_PLACE),
+        "image": Property(change=IN_PLACE, refers="image"),
         "image_update_policy": Property(
             default=REBUILD, allowed=(REBUILD, REPLACED, KEEPING), change=IN_PLACE
         ),
-        "flavor": Property(required=True, change=IN_PLACE),
+        "flavor": Property(required=True, change=IN_PLACE, refers="flavor"),
         "flavor_update_policy": Property(
             default=RESIZE, allowed=(RESIZE, REPLACED), change=IN_PLACE
         ),
-        "key_name": Property(),
+        "key_name": Property(change=REPLACE),
         "networks": Property("list", change=IN_PLACE, parts=INTERFACE),
-        "security_groups": Property("list", default=[]),
-        "user_data": Property(default=""),
-        "user_data_format": Property(default=CFNTOOLS, allowed=(CFNTOOLS, RAW, AGENT)),
+        "security_groups": Property("list", default=[], change=REPLACE, refers="security_group"),
+        "user_data": Property(default="", change=IN_PLACE),
+        "user_data_format": Property(
+            default=CFNTOOLS, allowed=(CFNTOOLS, RAW, AGENT), change=REPLACE
+        ),
         "user_data_update_policy": Property(
             default=REPLACED, allowed=(REPLACED, IGNORED, REBUILD), change=IN_PLACE
         ),
@@ -123,15 +139,17 @@ class Server(ApiKind):
             default=TRANSPORTS[0], allowed=TRANSPORTS, change=IN_PLACE, unbuilt=("ZAQAR_MESSAGE",)
         ),
         "metadata": Property("map", change=IN_PLACE),
-        "availability_zone": Property(),
-        "block_device_mapping": Property("list", parts=OLD_DISK),
-        "block_device_mapping_v2": Property("list", parts=DISK),
-        "scheduler_hints": Property("map"),
-        "config_drive": Property("boolean"),
+        "availability_zone": Property(change=REPLACE),
+        "block_device_mapping": Property("list", parts=OLD_DISK, change=REPLACE),
+        "block_device_mapping_v2": Property("list", parts=DISK, change=REPLACE),
+        "scheduler_hints": Property("map", change=REPLACE),
+        "config_drive": Property("boolean", change=REPLACE),
         "admin_pass": Property(change=IN_PLACE),
-        "diskConfig": Property(allowed=("AUTO", "MANUAL")),
+        "diskConfig": Property(allowed=("AUTO", "MANUAL"), change=REPLACE),
         "tags": Property("list", change=IN_PLACE),
-        "personality": Property("map", description="texts by the paths of their files"),
+        "personality": Property(
+            "map", description="texts by the paths of their files", change=REPLACE
+        ),
         **not_built("admin_user", "deployment_swift_data", "reservation_id"),
     }
     attributes: ClassVar = {
@@ -162,16 +180,17 @@ class Server(ApiKind):
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
         """Another image or size is given to it in place, unless its template says otherwise."""
         found = super().change(before, after)
-        was_volume = not (before.get("image") and after.get("image"))
-        for name in found.keys() & {"image", "flavor"}:
-            is_new = after[f"{name}_update_policy"] == REPLACED
-            if is_new or (name == "image" and was_volume):
+        if not before.get("image") and not after.get("image"):
+            found.pop("image", None)
+        can_rebuild = before.get("image") and after.get("image")
+        for name in found.keys() & {"image", "flavor", "user_data"}:
+            policy = after[f"{name}_update_policy"]
+            if policy == REPLACED:
                 found[name] = REPLACE
-        policy = after["user_data_update_policy"]
-        if "user_data" in found and (policy == IGNORED or (policy == REBUILD and not was_volume)):
-            found["user_data"] = IN_PLACE  # a guest reads it once
+            elif policy in {REBUILD, KEEPING} and not can_rebuild:
+                found[name] = UNSUPPORTED
         if "networks" in found and _is_fixed(before["networks"], after["networks"]):
-            found["networks"] = REPLACE
+            found["networks"] = UNSUPPORTED
         return found
 
     def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
@@ -587,10 +606,10 @@ class KeyPair(ApiKind):
 
     path, singular = f"{BASE}/os-keypairs", "keypair"
     properties: ClassVar = {
-        "name": Property(required=True),
-        "public_key": Property(),
-        "save_private_key": Property("boolean", default=False),
-        "type": Property(allowed=("ssh", CERTIFICATE)),
+        "name": Property(required=True, change=REPLACE),
+        "public_key": Property(change=REPLACE),
+        "save_private_key": Property("boolean", default=False, change=REPLACE),
+        "type": Property(allowed=("ssh", CERTIFICATE), change=REPLACE),
         **not_built("user"),
     }
     attributes: ClassVar = {"public_key": "", "private_key": "if it was made and is kept"}
@@ -639,13 +658,16 @@ class ServerGroup(ApiKind):
 
     path, singular = f"{BASE}/os-server-groups", "server_group"
     properties: ClassVar = {
-        "name": Property(),
+        "name": Property(change=REPLACE),
         "policies": Property(
             "list",
             default=["anti-affinity"],
             allowed=("anti-affinity", "affinity", "soft-anti-affinity", "soft-affinity"),
+            change=REPLACE,
         ),
-        "rules": Property("map", parts={"max_server_per_host": Property("integer", least=1)}),
+        "rules": Property(
+            "map", parts={"max_server_per_host": Property("integer", least=1)}, change=REPLACE
+        ),
     }
 
     async def create(self, task: Task) -> str:

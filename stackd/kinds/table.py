@@ -9,7 +9,7 @@ from typing import Any, ClassVar
 from core.rows import Row
 from stackd.environment import is_template
 from stackd.fault import TemplateFault
-from stackd.functions import NOTHING, UNKNOWN, attributes_in
+from stackd.functions import NOTHING, UNKNOWN, attributes_in, has_unknown
 from stackd.kinds import (
     absent,
     alarm,
@@ -33,7 +33,7 @@ from stackd.kinds import (
     waiting,
 )
 from stackd.kinds.api import ApiKind
-from stackd.kinds.kind import IN_PLACE, REPLACE, Kind, Property, Task
+from stackd.kinds.kind import IN_PLACE, REPLACE, UNSUPPORTED, Kind, Property, Task
 from stackd.restoration import HELD, is_owed
 from stackd.stacks import BROKEN_OFF, CHECK, UNTOUCHED
 from stackd.template import nearest, section
@@ -65,7 +65,7 @@ KINDS: Mapping[str, Kind] = {
 class External(Kind):
     """What another type's resource stands for although nobody here has made it: it is looked at, and nothing else."""
 
-    properties: ClassVar = {"id": Property(required=True)}
+    properties: ClassVar = {"id": Property(required=True, change=REPLACE)}
 
     def _other(self, task: Task) -> Kind:
         return KINDS[task.properties["kind"]]
@@ -234,15 +234,50 @@ def fate(
 
     `live` is what has been found other than it was made, `said` what a restoration says of it.
     """
-    if row["physical_id"] is None or row["kind"] != target:  # its properties say nothing
+    if row["physical_id"] is None or not is_same_type(row["kind"], target):
         return False, {}
     kind = kind_of(target, row["name"])
     changes = kind.change({**row["properties"], **live}, after)
+    if row["kind"] != target and isinstance(kind, nested.File):
+        changes[nested.TEMPLATE_PATH] = IN_PLACE
     if is_owed(said, row) and HELD in said:  # as if it were given another source
         changes = kind.change(after, {**after, said[HELD]["property"]: said[HELD]["id"]}) | changes
+        # Restoring a snapshot is an explicit request to discard the current contents.
+        changes |= {name: REPLACE for name in changes if changes[name] == UNSUPPORTED}
     elif is_owed(said, row):
         changes[nested.RESTORED] = IN_PLACE
     return not is_broken(row) and REPLACE not in changes.values(), changes
+
+
+def is_same_type(first: str, second: str) -> bool:
+    """Return True if two resolved type names have the same implementation.
+
+    Aliases of a type are the same type. So are all template files: clients name them by absolute
+    path, and the nested stack compares the resources in them.
+    """
+    return first == second or type(kind_of(first, "")) is type(kind_of(second, ""))
+
+
+class UnsupportedUpdate(TemplateFault):
+    """An update that can neither be applied in place nor justify a replacement."""
+
+
+def check_supported(
+    name: str, type_name: str, changes: Mapping[str, str], after: Mapping[str, Any]
+) -> None:
+    """Raise UnsupportedUpdate if resource `name` cannot apply `changes` in place.
+
+    A property whose new value in `after` is not yet known passes, because it may be unchanged.
+    """
+    rejected = [
+        key for key in changes if changes[key] == UNSUPPORTED and not has_unknown(after.get(key))
+    ]
+    if rejected:
+        message = (
+            f"Update to properties {', '.join(rejected)} of {name} ({type_name}) is not supported. "
+            "Revert the change, or rename the resource to replace it."
+        )
+        raise UnsupportedUpdate(message, kind="NotSupported")
 
 
 def is_broken(row: Row) -> bool:

@@ -11,7 +11,7 @@ from core.errors import Conflict, NotFound, Refused, Unavailable
 from stackd.fault import TemplateFault
 from stackd.kinds.api import ApiKind, told
 from stackd.kinds.identity import PROJECTS
-from stackd.kinds.kind import IN_PLACE, Property, Task, not_built
+from stackd.kinds.kind import IN_PLACE, REPLACE, UNSUPPORTED, Property, Task, not_built
 from stackd.stacks import CREATE, SNAPSHOT, named
 
 BASE = "/volume/v3"
@@ -52,15 +52,15 @@ class Volume(ApiKind):
         "name": Property(change=IN_PLACE),
         "description": Property(change=IN_PLACE),
         "size": Property("integer", change=IN_PLACE, least=1),
-        "image": Property(),
-        "imageRef": Property(),
-        "snapshot_id": Property(),
-        "source_volid": Property(),
-        "backup_id": Property(),
+        "image": Property(change=REPLACE, refers="image"),
+        "imageRef": Property(change=REPLACE, refers="image", alias_of="image"),
+        "snapshot_id": Property(change=REPLACE),
+        "source_volid": Property(change=REPLACE),
+        "backup_id": Property(change=UNSUPPORTED),
         "volume_type": Property(change=IN_PLACE),
-        "availability_zone": Property(),
+        "availability_zone": Property(change=REPLACE),
         "metadata": Property("map", default={}, change=IN_PLACE),
-        "multiattach": Property("boolean"),
+        "multiattach": Property("boolean", change=REPLACE),
         "read_only": Property("boolean", change=IN_PLACE),
         **not_built("scheduler_hints"),
     }
@@ -85,6 +85,30 @@ class Volume(ApiKind):
         if "imageRef" in found:
             found["imageRef"] = await image(task, found["imageRef"])
         return found
+
+    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+        """Return the update behaviours. Removing `backup_id` leaves the volume as it is."""
+        changes = super().change(before, after)
+        if not after.get("backup_id"):
+            changes.pop("backup_id", None)
+        return changes
+
+    async def remove(self, task: Task) -> None:
+        """Start the deletion, unless one is already in progress.
+
+        Raises:
+            Conflict: The volume is busy, or its servers or snapshots are still being deleted.
+        """
+        volume = await self.seen(task)
+        if volume["status"] == "deleting":
+            return
+        for attachment in volume["attachments"]:
+            if await _is_server_deleting(task, attachment["server_id"]):
+                raise Conflict("Busy", f"server {attachment['server_id']} is still being deleted")
+        snapshots = (await task.ask("GET", f"{BASE}/snapshots?volume_id={task.id}"))["snapshots"]
+        if snapshots and all(snapshot["status"] == "deleting" for snapshot in snapshots):
+            raise Conflict("Busy", "its snapshots are still being deleted")
+        await super().remove(task)
 
     async def is_ready(self, task: Task) -> bool:
         """A new one can be made read-only once it is there."""
@@ -149,9 +173,9 @@ class VolumeAttachment(ApiKind):
 
     path, singular = f"{BASE}/volumes", "volume"
     properties: ClassVar = {
-        "instance_uuid": Property(required=True),
-        "volume_id": Property(required=True),
-        "mountpoint": Property(),
+        "instance_uuid": Property(required=True, change=REPLACE),
+        "volume_id": Property(required=True, change=REPLACE),
+        "mountpoint": Property(change=REPLACE),
     }
 
     def _path(self, task: Task) -> str:
@@ -191,6 +215,9 @@ class VolumeAttachment(ApiKind):
                 for one in now
             ):
                 raise NotFound("NotFound", "it has been attached anew")
+        volume = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
+        if volume["volume"]["status"] == "detaching":
+            raise Conflict("Busy", "the volume is still being detached")
         path = f"{self._path(task)}/{task.properties['volume_id']}"
         await task.ask("DELETE", path, version=SHARES)
 
@@ -274,7 +301,7 @@ class EncryptedVolumeType(ApiKind):
 
     path, singular, for_admins = f"{BASE}/types", "encryption", True
     properties: ClassVar = {
-        "volume_type": Property(required=True),
+        "volume_type": Property(required=True, change=REPLACE, refers="volume_type"),
         "provider": Property(required=True, change=IN_PLACE),
         "control_location": Property(
             default="front-end", allowed=("front-end", "back-end"), change=IN_PLACE
@@ -310,6 +337,16 @@ class EncryptedVolumeType(ApiKind):
     async def remove(self, task: Task) -> None:
         """New volumes of the type are not encrypted."""
         await self.ask(task, "DELETE", await self._own_path(task))
+
+
+async def _is_server_deleting(task: Task, server_id: str | None) -> bool:
+    if not server_id:
+        return False
+    try:
+        server = (await task.ask("GET", f"{SERVERS}/{server_id}"))["server"]
+    except NotFound:  # Attached by another project or by hand: Cinder decides.
+        return False
+    return bool(server["OS-EXT-STS:task_state"] == "deleting")
 
 
 async def is_shared(task: Task, volume_id: str) -> bool:

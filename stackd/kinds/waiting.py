@@ -50,7 +50,7 @@ class Handle(Kind):
 
     properties: ClassVar = {
         "signal_transport": Property(
-            default=TRANSPORTS[0], allowed=TRANSPORTS, unbuilt=("ZAQAR_SIGNAL",)
+            default=TRANSPORTS[0], allowed=TRANSPORTS, unbuilt=("ZAQAR_SIGNAL",), change=REPLACE
         )
     }
     attributes: ClassVar = {

@@ -9,7 +9,7 @@ from tests.stack_site import StackSite, for_test, resource, template_of
 def act(site: StackSite, action: str, name: str = "one") -> str:
     """The stack's status after an action."""
     reply = site.stack("POST", f"{site.path(name)}/actions", {action: None})
-    assert reply.status == 202, reply
+    assert reply.status == 200, reply
     return str(site.made(name)["stack_status"])
 
 

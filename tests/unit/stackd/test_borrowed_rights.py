@@ -153,7 +153,7 @@ def test_going_back_is_done_for_who_asks_and_who_gave_it(identity: StackSite) ->
         site.look()
         if way == "cancel":
             asked = {"cancel_update": None}
-            assert site.stack("POST", f"{site.path()}/actions", asked).status == 202
+            assert site.stack("POST", f"{site.path()}/actions", asked).status == 200
         status = site.made()["stack_status"]
         assert status == ("ROLLBACK_COMPLETE" if is_back else "ROLLBACK_FAILED"), way
         assert is_there(site) == is_back

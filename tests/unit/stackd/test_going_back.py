@@ -68,9 +68,10 @@ def test_a_stack_within_does_not_go_on_with_what_is_cancelled(site: StackSite) -
     assert (cancel(site, "cancel_update"), _words(site)) == ("ROLLBACK_COMPLETE", held)
 
 
-def test_a_stack_within_that_was_complete_has_removed_what_it_replaced(site: StackSite) -> None:
+def test_rollback_restores_the_volume_of_a_completed_nested_stack(site: StackSite) -> None:
     site.make(version(0, is_within=True), disable_rollback=False)
+    contents = _write(site, "used")
     disks, template = _disks(site), version(1, is_within=True)
     template["resources"]["bad"] = for_test("it", fail=True)
     assert site.change(template)["stack_status"] == "ROLLBACK_COMPLETE"
-    assert len(volumes_of(site) - disks) == len(volumes_of(site)) == 1
+    assert (_words(site), volumes_of(site)) == (contents, disks)

@@ -253,7 +253,7 @@ def test_it_outlives_its_process(site: StackSite, place: str) -> None:
 
 def cancel(site: StackSite, how: str) -> str:
     """Its status in the end."""
-    assert site.stack("POST", f"{site.path()}/actions", {how: None}).status == 202
+    assert site.stack("POST", f"{site.path()}/actions", {how: None}).status == 200
     return str(site.made()["stack_status"])
 
 

@@ -72,8 +72,8 @@ def test_the_last_of_several_updates_counts(site: StackSite) -> None:
     assert held["a"]["attributes"]["output"] == "3"
 
 
-def test_a_server_that_has_given_its_port_away_is_made_again(site: StackSite) -> None:
-    """And has it, then."""
+def test_rollback_returns_the_port_to_the_original_server(site: StackSite) -> None:
+    """The server survives, and so does its root disk."""
 
     def template(user_data: str, *, fail: bool) -> dict[str, Any]:
         port = resource("OS::Neutron::Port", network=NETWORK)
@@ -83,10 +83,11 @@ def test_a_server_that_has_given_its_port_away_is_made_again(site: StackSite) ->
         return template_of(port=port, server=server, last=for_test("server", fail=fail))
 
     site.make(template("a", fail=False), disable_rollback=False)
-    port = physical(site)["port"]
+    before = physical(site)
+    port = before["port"]
     assert site.change(template("b", fail=True))["stack_status"] == "ROLLBACK_COMPLETE"
     after = physical(site)
-    assert after["port"] == port
+    assert (after["port"], after["server"]) == (port, before["server"])
     path = f"/servers/{after['server']}/os-interface"
     (held,) = site.call("GET", path).body["interfaceAttachments"]
     assert held["port_id"] == port

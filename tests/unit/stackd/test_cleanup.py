@@ -1,0 +1,96 @@
+"""Replaced and dropped resources survive until the root stack's update has succeeded."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from tests.compute_site import IMAGE
+from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.unit.stackd.test_going_back import around, version
+from tests.unit.stackd.test_restoration import volumes_of
+from tests.unit.stackd.test_schemas import ids, server
+from tests.unit.stackd.test_snapshots import DISK, _words, _write
+
+
+def test_returning_to_the_old_template_reinstates_the_volume(site: StackSite) -> None:
+    site.make(version(0, is_within=True))
+    contents, volumes = _write(site, "used"), volumes_of(site)
+    failing = version(2, is_within=True)
+    failing["resources"]["bad"] = for_test("it", fail=True)
+    assert site.change(failing)["stack_status"] == "UPDATE_FAILED"
+    assert site.change(version(0, is_within=True))["stack_status"] == "UPDATE_COMPLETE"
+    assert (_words(site), volumes_of(site)) == (contents, volumes)
+
+
+def test_rollback_restores_a_member_named_in_a_removal_policy(site: StackSite) -> None:
+    def group(**more: Any) -> dict[str, Any]:
+        return resource("OS::Heat::ResourceGroup", count=2, resource_def=DISK, **more)
+
+    site.make(template_of(group=group()), disable_rollback=False)
+    contents, volumes = _write(site, "used"), volumes_of(site)
+    smaller = group(removal_policies=[{"resource_list": ["0"]}])
+    failing = template_of(group=smaller, bad=for_test("group", fail=True))
+    assert site.change(failing)["stack_status"] == "ROLLBACK_COMPLETE"
+    assert (_words(site), volumes_of(site)) == (contents, volumes)
+
+
+def test_rollback_is_rejected_once_a_volume_is_being_deleted(site: StackSite) -> None:
+    site.make(template_of(it=around(disk=DISK)))
+    assert site.stack("PUT", site.path(), {"template": template_of(it=around())}).status == 202
+    site.look()
+    reply = site.stack("POST", f"{site.path()}/actions", {"cancel_update": None})
+    assert (reply.status, "Cannot roll back" in str(reply.body)) == (400, True)
+    assert (site.made()["stack_status"], volumes_of(site)) == ("UPDATE_COMPLETE", set())
+
+
+def test_nested_attachment_is_deleted_before_the_volume_of_its_parent(site: StackSite) -> None:
+    attachment = resource(
+        "OS::Cinder::VolumeAttachment",
+        instance_uuid={"get_resource": "server"},
+        volume_id={"get_resource": "disk"},
+    )
+
+    def template(count: int) -> dict[str, Any]:
+        member = attachment if count else for_test()
+        group = resource("OS::Heat::ResourceGroup", count=count, resource_def=member)
+        return template_of(**({"disk": DISK} if count else {}), server=server(), group=group)
+
+    ids(site, site.make(template(1)))
+    ids(site, site.change(template(0)))
+    assert volumes_of(site) == set()
+
+
+def test_failed_cleanup_of_a_nested_stack_fails_the_update(site: StackSite) -> None:
+    site.make(template_of(it=around(disk=DISK)), disable_rollback=False)
+    (volume_id,) = volumes_of(site)
+    body = {"snapshot": {"volume_id": volume_id}}
+    snapshot = site.call("POST", "/snapshots", body, prefix="/volume/v3").body["snapshot"]
+    site.settle()
+    stack = site.change(template_of(it=around()))
+    site.call("DELETE", f"/snapshots/{snapshot['id']}", prefix="/volume/v3")
+    assert stack["stack_status"] == "UPDATE_FAILED"
+    assert "resources.it: Resource DELETE failed: resources.disk" in stack["stack_status_reason"]
+    assert site.change(template_of(it=around()))["stack_status"] == "UPDATE_COMPLETE"
+    assert volumes_of(site) == set()
+
+
+def test_volume_that_is_already_being_deleted_does_not_fail_the_stack(site: StackSite) -> None:
+    site.make(template_of(disk=DISK))
+    (volume_id,) = volumes_of(site)
+    assert site.call("DELETE", f"/volumes/{volume_id}", prefix="/volume/v3").status == 202
+    assert site.delete() == "DELETE_COMPLETE"
+
+
+def test_attachment_and_server_that_are_already_being_deleted(site: StackSite) -> None:
+    attachment = resource(
+        "OS::Cinder::VolumeAttachment",
+        instance_uuid={"get_resource": "first"},
+        volume_id={"get_resource": "disk"},
+    )
+    instance = resource("AWS::EC2::Instance", ImageId=IMAGE, InstanceType="f1")
+    template = template_of(disk=DISK, first=server(), second=instance, attachment=attachment)
+    created = ids(site, site.make(template))
+    path = f"/servers/{created['first']}/os-volume_attachments/{created['disk']}"
+    assert site.call("DELETE", path).status == 202
+    assert site.call("DELETE", f"/servers/{created['second']}").status == 204
+    assert site.delete() == "DELETE_COMPLETE"

@@ -1,0 +1,110 @@
+"""Requests that Heat's clients send, and fields that they read."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+
+from tests.compute_site import PROJECTS
+from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.unit.stackd.test_restoration import volumes_of
+from tests.unit.stackd.test_snapshots import DISK
+
+FILES = {"part.yaml": json.dumps(template_of(disk=DISK))}
+
+
+def adopt(site: StackSite, template: dict[str, Any], resources: dict[str, Any]) -> dict[str, Any]:
+    data = json.dumps({"template": template, "resources": resources})
+    body = {"stack_name": "one", "files": FILES, "adopt_stack_data": data}
+    assert site.stack("POST", "/stacks", body).status == 201
+    return site.made()
+
+
+def test_nested_stack_is_adopted_from_heats_format(site: StackSite) -> None:
+    body = {"volume": {"size": 1}}
+    volume_id = site.call("POST", "/volumes", body, prefix="/volume/v3").body["volume"]["id"]
+    site.settle()
+    nested = {"name": "part", "resources": {"disk": {"resource_id": volume_id}}}
+    stack = adopt(site, template_of(part=resource("part.yaml")), {"part": nested})
+    assert (stack["stack_status"], volumes_of(site)) == ("ADOPT_COMPLETE", {volume_id})
+    assert (site.delete(), volumes_of(site)) == ("DELETE_COMPLETE", set())
+
+
+@pytest.mark.parametrize(
+    ("definition", "resources"),
+    [
+        (DISK, {}),
+        (DISK, {"it": {"resource_id": None}}),
+        (DISK, {"it": {"resources": {}}}),
+        (resource("part.yaml"), {"it": {"resource_id": "stack"}}),
+        (resource("OS::Swift::Container"), {"it": {"resource_id": "missing"}}),
+    ],
+)
+def test_adoption_never_creates_a_missing_resource(
+    site: StackSite, definition: dict[str, Any], resources: dict[str, Any]
+) -> None:
+    stack = adopt(site, template_of(it=definition), resources)
+    assert (stack["stack_status"], volumes_of(site)) == ("ADOPT_FAILED", set())
+
+
+@pytest.mark.parametrize("body", [b"null", b""])
+def test_signal_without_data_scales_a_group(site: StackSite, body: bytes) -> None:
+    group = resource("OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=for_test())
+    policy = resource(
+        "OS::Heat::ScalingPolicy",
+        adjustment_type="change_in_capacity",
+        scaling_adjustment=1,
+        auto_scaling_group_id={"get_resource": "group"},
+    )
+    site.make(template_of(group=group, grow=policy))
+    path, prefix = f"{site.path()}/resources/grow/signal", f"/orchestration/v1/{PROJECTS['demo']}"
+    assert site.call("POST", path, raw=body, prefix=prefix).status == 200
+    site.finish()
+    assert site.resources()["group"]["attributes"]["current_size"] == 2
+
+
+def test_patch_unsets_a_parameter_that_the_template_dropped(site: StackSite) -> None:
+    def template(*names: str) -> dict[str, Any]:
+        return {**template_of(), "parameters": {name: {"type": "string"} for name in names}}
+
+    site.make(template("kept", "dropped"), parameters={"kept": "a", "dropped": "b"})
+    explicit = {"template": template("kept"), "parameters": {"dropped": "c"}}
+    assert site.stack("PATCH", site.path(), explicit).status == 400
+    assert site.stack("PATCH", site.path(), {"template": template("kept")}).status == 202
+    parameters = site.made()["parameters"]
+    assert (parameters["kept"], "dropped" in parameters) == ("a", False)
+
+
+def test_administrator_addresses_another_projects_stack_by_name_and_id(site: StackSite) -> None:
+    site.make(template_of(a=for_test()))
+    assert site.stack("GET", site.path(), who="other").status == 404
+    assert site.stack("GET", site.path(), who="admin").status == 200
+    body = {"template": template_of(a=for_test(value="b"))}
+    assert site.stack("PUT", site.path(), body, who="admin").status == 202
+    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
+    assert not site.row()["wanted"]["admins"]  # Rights in another project are not lent.
+
+
+def test_restricted_resource_keeps_its_status(site: StackSite) -> None:
+    guard = {"resource_registry": {"resources": {"a": {"restricted_actions": "replace"}}}}
+    site.make(template_of(a=for_test()), environment=guard)
+    stack = site.change(template_of(a=for_test(update_replace=True)), environment=guard)
+    assert stack["stack_status"] == "UPDATE_FAILED"
+    assert site.resources()["a"]["resource_status"] == "CREATE_COMPLETE"
+
+
+def test_nested_resources_name_their_parent(site: StackSite) -> None:
+    request: dict[str, Any] = {
+        "files": {"part.yaml": json.dumps(template_of(leaf=for_test()))},
+        "environment": {"resource_registry": {"My::Old": "part.yaml", "My::New": "part.yaml"}},
+    }
+    site.make(template_of(part=resource("My::Old")), **request)
+    site.change(template_of(part=resource("My::New")), **request)
+    part, leaf = site.stack("GET", f"{site.path()}/resources?nested_depth=1").body["resources"]
+    assert (part["resource_type"], "parent_resource" in part) == ("My::New", False)
+    nested = "/stacks/{0}/{0}".format(part["physical_resource_id"])
+    detail = site.stack("GET", f"{nested}/resources/leaf").body["resource"]
+    assert leaf["parent_resource"] == detail["parent_resource"] == "part"
+    assert site.stack("DELETE", nested).status == 409

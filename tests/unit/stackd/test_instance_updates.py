@@ -1,0 +1,144 @@
+"""EC2 instances are updated in place wherever CloudFormation or Heat does so."""
+
+from __future__ import annotations
+
+import base64
+import json
+from typing import Any
+
+import pytest
+
+from tests.compute_site import IMAGE
+from tests.stack_site import StackSite, ask, for_test, resource, template_of
+from tests.unit.stackd.test_schemas import NETWORKS, ids
+
+
+def ref(name: str) -> dict[str, str]:
+    return {"get_resource": name}
+
+
+def instance(**properties: Any) -> dict[str, Any]:
+    defaults = {"ImageId": IMAGE, "InstanceType": "f1", "SubnetId": ref("first")}
+    return resource("AWS::EC2::Instance", **(defaults | properties))
+
+
+def in_vpc(**resources: Any) -> dict[str, Any]:
+    return template_of(
+        vpc=resource("AWS::EC2::VPC", CidrBlock="10.60.0.0/16"),
+        first=resource("AWS::EC2::Subnet", VpcId=ref("vpc"), CidrBlock="10.60.1.0/24"),
+        second=resource("AWS::EC2::Subnet", VpcId=ref("vpc"), CidrBlock="10.60.2.0/24"),
+        ssh=resource("AWS::EC2::SecurityGroup", GroupDescription="ssh", GroupName="ssh"),
+        web=resource("AWS::EC2::SecurityGroup", GroupDescription="web", GroupName="web"),
+        **resources,
+    )
+
+
+def groups_of(site: StackSite, server_id: str) -> list[str]:
+    return [group["name"] for group in site.show(server_id)["security_groups"]]
+
+
+def addresses_of(site: StackSite, server_id: str) -> list[str]:
+    ports = ask(site, "GET", f"{NETWORKS}/ports?device_id={server_id}")["ports"]
+    return [address["ip_address"] for port in ports for address in port["fixed_ips"]]
+
+
+def test_groups_user_data_tags_and_type_change_in_place(site: StackSite) -> None:
+    created = ids(site, site.make(in_vpc(vm=instance(SecurityGroupIds=[ref("ssh")]))))
+    addresses = addresses_of(site, created["vm"])
+    changed = instance(
+        SecurityGroupIds=[ref("web")],
+        UserData="#!/bin/sh\n",
+        Tags=[{"Key": "Name", "Value": "renamed"}],
+        InstanceType="f2",
+    )
+    assert ids(site, site.change(in_vpc(vm=changed))) == created
+    server = site.show(created["vm"])
+    assert base64.b64decode(server["OS-EXT-SRV-ATTR:user_data"]) == b"#!/bin/sh\n"
+    assert (server["name"], server["status"]) == ("renamed", "ACTIVE")
+    assert groups_of(site, created["vm"]) == ["web"]
+    assert addresses_of(site, created["vm"]) == addresses
+    assert (
+        ask(site, "GET", f"/compute/v2.1/servers/{created['vm']}")["server"]["flavor"]["id"] == "2"
+    )
+    assert ids(site, site.change(in_vpc(vm=instance()))) == created
+    assert groups_of(site, created["vm"]) == ["default"]
+    reply = site.call("PUT", f"/servers/{created['vm']}", {"server": {"user_data": "eA=="}})
+    assert reply.status == 400  # Nova's public API has no such field.
+
+
+def test_a_volume_is_attached_and_moved_in_place(site: StackSite) -> None:
+    def template(owner: str, device: str = "/dev/sdf") -> dict[str, Any]:
+        volumes = {owner: [{"Device": device, "VolumeId": ref("data")}]}
+        instances = {name: instance(Volumes=volumes.get(name)) for name in "ab"}
+        return in_vpc(data=resource("AWS::EC2::Volume", Size=1), **instances)
+
+    created = ids(site, site.make(template("")))
+    for owner in ("b", "a"):
+        assert ids(site, site.change(template(owner))) == created
+        volume = ask(site, "GET", f"/volume/v3/volumes/{created['data']}")["volume"]
+        assert [entry["server_id"] for entry in volume["attachments"]] == [created[owner]]
+    assert site.stack("PUT", site.path(), {"template": template("a", "/dev/sdg")}).status == 400
+
+
+def test_interfaces_change_in_place(site: StackSite) -> None:
+    created = ids(site, site.make(in_vpc(vm=instance())))
+    addresses = addresses_of(site, created["vm"])
+    interfaces = [{"SubnetId": ref("first"), "GroupSet": [ref("web")], "DeviceIndex": 0}]
+    explicit = instance(SubnetId=None, NetworkInterfaces=interfaces)
+    assert ids(site, site.change(in_vpc(vm=explicit))) == created
+    assert groups_of(site, created["vm"]) == ["web"]
+    assert addresses_of(site, created["vm"]) == addresses
+    assert ids(site, site.change(in_vpc(vm=instance(SubnetId=ref("second"))))) == created
+    (address,) = addresses_of(site, created["vm"])
+    assert address.startswith("10.60.2.")
+
+
+def test_rollback_keeps_an_instance_that_released_its_address(site: StackSite) -> None:
+    original = in_vpc(vm=instance(PrivateIpAddress="10.60.1.9"))
+    created = ids(site, site.make(original, disable_rollback=False))
+    replaced = instance(PrivateIpAddress="10.60.1.9", AvailabilityZone="nova")
+    assert ids(site, site.change(in_vpc(vm=replaced, bad=for_test("vm", fail=True)))) == created
+    assert addresses_of(site, created["vm"]) == ["10.60.1.9"]
+
+
+def instance_group(user_data: str, size: int, *, rolling: bool = False) -> dict[str, Any]:
+    launch = {"ImageId": IMAGE, "InstanceType": "f1", "UserData": user_data}
+    group = resource(
+        "OS::Heat::InstanceGroup",
+        AvailabilityZones=["nova"],
+        Size=size,
+        LaunchConfigurationName=ref("launch"),
+    )
+    if rolling:
+        group["update_policy"] = {"RollingUpdate": {"MaxBatchSize": 2}}
+    configuration = resource("AWS::AutoScaling::LaunchConfiguration", **launch)
+    return template_of(launch=configuration, group=group)
+
+
+def members(site: StackSite, type_name: str) -> set[str]:
+    reply = site.stack("GET", f"{site.path()}/resources?nested_depth=3&type={type_name}")
+    return {row["physical_resource_id"] for row in reply.body["resources"]}
+
+
+@pytest.mark.parametrize("is_mapped", [False, True])
+def test_launch_configuration_replaces_members_only_in_a_rolling_update(
+    site: StackSite, is_mapped: bool
+) -> None:
+    """With a registry entry for AWS::EC2::Instance, the members are made from that template."""
+    member = template_of(mark=resource("OS::Heat::RandomString", salt={"get_param": "UserData"}))
+    member["parameters"] = {
+        name: {"type": "string"} for name in ("ImageId", "InstanceType", "UserData")
+    }
+    registry = {"AWS::EC2::Instance": "member.yaml"} if is_mapped else {}
+    request: dict[str, Any] = {
+        "files": {"member.yaml": json.dumps(member)},
+        "environment": {"resource_registry": registry},
+    }
+    type_name = "OS::Heat::RandomString" if is_mapped else "AWS::AutoScaling::Instance"
+    ids(site, site.make(instance_group("a", 1), **request))
+    (first,) = members(site, type_name)
+    ids(site, site.change(instance_group("b", 2), **request))
+    grown = members(site, type_name)
+    assert (first in grown, len(grown)) == (True, 2)
+    ids(site, site.change(instance_group("c", 2, rolling=True), **request))
+    assert len(members(site, type_name) - grown) == 2

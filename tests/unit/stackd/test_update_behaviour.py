@@ -1,0 +1,145 @@
+"""Every property declares its update behaviour, and a different spelling is not a change."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+
+from stackd.kinds.kind import IN_PLACE, REPLACE, UNSUPPORTED
+from stackd.kinds.references import COLLECTIONS
+from stackd.kinds.table import EXTERNAL, KINDS, is_same_type
+from tests.compute_site import IMAGE, NETWORK
+from tests.stack_site import StackSite, ask, for_test, resource, template_of
+from tests.unit.stackd.test_going_back import around
+from tests.unit.stackd.test_restoration import volumes_of
+from tests.unit.stackd.test_schemas import ids, server
+from tests.unit.stackd.test_snapshots import DISK
+
+# For types that hold data or addresses: the properties for which Heat 27 and, where it has the
+# type, CloudFormation replace the resource.
+REPLACING = {
+    "AWS::EC2::Instance": "AvailabilityZone BlockDeviceMappings ImageId KeyName NovaSchedulerHints "
+    "PrivateIpAddress",
+    "AWS::EC2::EIP": "",
+    "AWS::EC2::Volume": "",
+    "AWS::AutoScaling::AutoScalingGroup": "",
+    "AWS::CloudFormation::Stack": "",
+    "AWS::S3::Bucket": "BucketName",
+    "OS::Cinder::Volume": "availability_zone image imageRef multiattach snapshot_id source_volid",
+    "OS::Heat::ResourceGroup": "",
+    "OS::Heat::Stack": "",
+    "OS::Keystone::Project": "parent",
+    "OS::Keystone::User": "",
+    "OS::Nova::Server": "availability_zone block_device_mapping block_device_mapping_v2 "
+    "config_drive diskConfig key_name personality scheduler_hints security_groups user_data_format",
+    "OS::Swift::Container": "name",
+}
+
+
+def test_every_property_declares_its_update_behaviour() -> None:
+    for type_name, kind in {**KINDS, "external": EXTERNAL}.items():
+        for name, schema in (*kind.properties.items(), *(kind.words or {}).items()):
+            assert schema.change in {IN_PLACE, REPLACE, UNSUPPORTED}, (type_name, name)
+            assert schema.refers in {"", *COLLECTIONS}, (type_name, name)
+
+
+@pytest.mark.parametrize("type_name", REPLACING)
+def test_stateful_types_are_replaced_only_where_upstream_does(type_name: str) -> None:
+    schemas = KINDS[type_name].words or KINDS[type_name].properties
+    replacing = sorted(name for name, schema in schemas.items() if schema.change == REPLACE)
+    assert replacing == REPLACING[type_name].split()
+
+
+def test_aliases_are_the_same_type() -> None:
+    assert is_same_type("OS::Heat::SoftwareDeployments", "OS::Heat::SoftwareDeploymentGroup")
+    assert is_same_type("OS::Ceilometer::GnocchiResourcesAlarm", "OS::Aodh::GnocchiResourcesAlarm")
+    assert not is_same_type("OS::Neutron::Net", "OS::Neutron::ProviderNet")
+
+
+def group_of(member: dict[str, Any]) -> dict[str, Any]:
+    return resource("OS::Heat::ResourceGroup", count=1, resource_def=member)
+
+
+@pytest.mark.parametrize(
+    "definition", [resource, lambda _: resource("My::Data"), lambda path: group_of(resource(path))]
+)
+def test_templates_from_another_directory_keep_their_volumes(
+    site: StackSite, definition: Callable[[str], dict[str, Any]]
+) -> None:
+    def request(path: str) -> dict[str, Any]:
+        return {
+            "template": template_of(data=definition(path)),
+            "files": {path: json.dumps(template_of(disk=DISK))},
+            "environment": {"resource_registry": {"My::Data": path}},
+        }
+
+    site.make(**request("file:///first/data.yaml"))
+    volumes, moved = volumes_of(site), request("file:///second/data.yaml")
+    preview = site.stack("PUT", f"{site.path()}/preview?show_nested=1", moved).body
+    assert preview["resource_changes"]["replaced"] == []
+    assert (site.change(**moved)["stack_status"], volumes_of(site)) == ("UPDATE_COMPLETE", volumes)
+
+
+def test_switching_between_two_supplied_files_applies_the_new_one(site: StackSite) -> None:
+    files = {f"{name}.yaml": json.dumps(template_of({"name": name})) for name in "ab"}
+    outputs = {"name": {"get_attr": ["part", "name"]}}
+    site.make(template_of(outputs, part=resource("a.yaml")), files=files)
+    site.change(template_of(outputs, part=resource("b.yaml")), files=files)
+    assert site.told() == {"name": "b"}
+    assert site.resources()["part"]["resource_type"] == "b.yaml"
+
+
+def test_replacing_a_name_with_its_id_changes_nothing(site: StackSite) -> None:
+    image_name = ask(site, "GET", f"/image/v2/images/{IMAGE}")["name"]
+    network_name = ask(site, "GET", f"/network/v2.0/networks/{NETWORK}")["network"]["name"]
+    by_name = template_of(
+        disk=resource("OS::Cinder::Volume", size=1, image=image_name),
+        port=resource("OS::Neutron::Port", network=network_name),
+        server=server(image=image_name, networks=[{"network": network_name, "tag": "a"}]),
+    )
+    by_id = template_of(
+        disk=resource("OS::Cinder::Volume", size=1, imageRef=IMAGE, snapshot_id=""),
+        port=resource("OS::Neutron::Port", network_id=NETWORK),
+        server=server(networks=[{"uuid": NETWORK, "tag": "a"}]),
+    )
+    created = ids(site, site.make(by_name))
+    for template in (by_id, by_name):
+        preview = site.stack("PUT", f"{site.path()}/preview", {"template": template}).body
+        assert len(preview["resource_changes"]["unchanged"]) == 3
+        assert ids(site, site.change(template)) == created
+        assert {row["resource_status"] for row in site.resources().values()} == {"CREATE_COMPLETE"}
+
+
+def test_a_name_stands_for_the_object_that_it_had_at_creation(site: StackSite) -> None:
+    def template(network: str) -> dict[str, Any]:
+        return template_of(port=resource("OS::Neutron::Port", network=network))
+
+    site.make(template_of(net=resource("OS::Neutron::Net", name="old")), "networks")
+    created = ids(site, site.make(template("old")))
+    site.change(template_of(net=resource("OS::Neutron::Net", name="new")), "networks")
+    assert ids(site, site.change(template("new"))) == created
+
+
+@pytest.mark.parametrize("wrap", [dict, lambda **resources: {"it": around(**resources)}])
+def test_unsupported_update_is_rejected_before_anything_changes(site: StackSite, wrap: Any) -> None:
+    site.make(template_of(**wrap(disk=DISK)))
+    restored = resource("OS::Cinder::Volume", size=1, backup_id="backup")
+    for path in (site.path(), f"{site.path()}/preview"):
+        reply = site.stack("PUT", path, {"template": template_of(**wrap(disk=restored))})
+        assert (reply.status, reply.body["error"]["type"]) == (400, "NotSupported")
+        assert "backup_id of disk" in reply.body["error"]["message"]
+    assert site.made()["stack_status"] == "CREATE_COMPLETE"
+
+
+def test_unsupported_value_that_is_known_late_leaves_the_resource_alone(site: StackSite) -> None:
+    site.make(template_of(disk=DISK))
+    volumes, backup = volumes_of(site), {"get_attr": ["source", "output"]}
+    restored = resource("OS::Cinder::Volume", size=1, backup_id=backup)
+    stack = site.change(template_of(disk=restored, source=for_test()))
+    assert stack["stack_status"] == "UPDATE_FAILED"
+    assert "backup_id of disk" in stack["stack_status_reason"]
+    assert site.resources()["disk"]["resource_status"] == "CREATE_COMPLETE"
+    assert volumes_of(site) == volumes
