@@ -52,14 +52,16 @@ class Generator:
         if rng.random() < 0.3:
             revision.volumes = {name for name in revision.volumes if not name.startswith("part")}
             del part["disk"]
+        # A new name each time: updating an earlier fault resource would not wait.
+        fault_name = f"fault{len(self.revisions)}"
         if with_faults and rng.random() < 0.7:
             fault = rng.choice([for_test(fail=True), slow(200)])
             level = rng.choice([root, root, part, inline])
-            level["fault"] = {**fault, "depends_on": list(level) if rng.random() < 0.8 else []}
+            level[fault_name] = {**fault, "depends_on": list(level) if rng.random() < 0.8 else []}
             revision.can_succeed_at_once = False
         root["inline"] = resource("OS::Heat::Stack", template=json.dumps(template_of(**inline)))
-        if "fault" in root and root["fault"]["depends_on"]:
-            root["fault"]["depends_on"].append("inline")
+        if fault_name in root and root[fault_name]["depends_on"]:
+            root[fault_name]["depends_on"].append("inline")
         revision.body = {
             "template": {**template_of(**root), "description": str(len(self.revisions))},
             "files": {path: json.dumps(template_of(**part))},

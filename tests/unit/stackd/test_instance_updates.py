@@ -60,7 +60,7 @@ def test_groups_user_data_tags_and_type_change_in_place(site: StackSite) -> None
     assert (
         ask(site, "GET", f"/compute/v2.1/servers/{created['vm']}")["server"]["flavor"]["id"] == "2"
     )
-    assert ids(site, site.change(in_vpc(vm=instance()))) == created
+    assert ids(site, site.change(in_vpc(vm=instance(InstanceType="f2")))) == created
     assert groups_of(site, created["vm"]) == ["default"]
     reply = site.call("PUT", f"/servers/{created['vm']}", {"server": {"user_data": "eA=="}})
     assert reply.status == 400  # Nova's public API has no such field.
