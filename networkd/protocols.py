@@ -34,3 +34,20 @@ NUMBERS: Mapping[str, int] = {
     "udplite": 136,
     "vrrp": 112,
 }
+
+
+def number_of(protocol: str | None, ethertype: str) -> int | None:
+    """Return the IP protocol number that a rule matches, or None if it matches every protocol.
+
+    As in Neutron and iptables, `ip` and `0` mean any protocol, and ICMP in an IPv6 rule means
+    ICMPv6. Only the name `hopopt` selects protocol 0 itself.
+
+    Raises ValueError for an unknown name or a number above 255.
+    """
+    name = (protocol or "any").lower()
+    number = int(name) if name.isdecimal() else NUMBERS.get(name, -1)
+    if name == "any" or (number == 0 and name != "hopopt"):
+        return None
+    if not 0 <= number <= 255:
+        raise ValueError(f"{name[:80]!r} is not an IP protocol")
+    return 58 if number == 1 and ethertype == "IPv6" else number

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from networkd.fault import NetworkFault, bad
-from networkd.protocols import NUMBERS
+from networkd.protocols import NUMBERS, number_of
 from networkd.values import integer, wrong
 
 WITH_PORTS = frozenset({"tcp", "udp", "sctp", "dccp", "udplite", "6", "17", "132", "33", "136"})
@@ -39,8 +39,10 @@ def protocol(value: Any, name: str) -> str | None:
     text = (
         str(value).lower() if isinstance(value, str | int) and not isinstance(value, bool) else ""
     )
-    if text in NUMBERS or (text.isascii() and text.isdigit() and len(text) < 4 and int(text) < 256):
+    if text in NUMBERS:
         return text
+    if text.isascii() and text.isdigit() and len(text) < 4 and int(text) < 256:
+        return str(int(text))
     del name
     raise bad(
         f"Security group rule protocol {str(value)[:80]} not supported. Only protocol values"
@@ -158,13 +160,16 @@ def _bad(kind: str, message: str) -> NetworkFault:
 
 def same(one: Mapping[str, Any], other: Mapping[str, Any]) -> bool:
     """Whether two rules of a group say the same."""
-    return all(_shape(name, one[name]) == _shape(name, other[name]) for name in SAME_ALL)
+    return all(_shape(name, one) == _shape(name, other) for name in SAME_ALL)
 
 
-def _shape(name: str, value: Any) -> Any:
+def _shape(name: str, rule: Mapping[str, Any]) -> Any:
+    value = rule[name]
     if name == "remote_ip_prefix":
         found = normal(value)
         return None if found in {"0.0.0.0/0", "::/0"} else found
-    if name == "protocol" and value in NUMBERS:
-        return str(NUMBERS[value])
+    if name == "protocol" and value is not None:
+        # Neutron accepts `ip` beside a rule without a protocol, such as the default egress rule.
+        number = number_of(value, rule["ethertype"])
+        return "ip" if number is None else number
     return value

@@ -19,7 +19,7 @@ from networkd.plan.guard import one_of, sources
 from networkd.plan.owners import BEGAN, COUNTED, SPOKEN_TO, marked
 from networkd.plan.plan import Table
 from networkd.port import Group, Port, Rule
-from networkd.protocols import NUMBERS
+from networkd.protocols import number_of
 
 FAMILY, NAME = "inet", "rs_groups"
 SENT, RECEIVED = "egress", "ingress"
@@ -48,17 +48,6 @@ ALWAYS = {
 }
 
 
-def protocol_number(rule: Rule) -> int | None:
-    """A rule's protocol; None for any. Of IPv6, `icmp` is ICMPv6. Raises ValueError."""
-    name = rule.protocol.lower()
-    if name in {"", "any"}:
-        return None
-    number = int(name) if name.isdecimal() else NUMBERS.get(name, -1)
-    if not 0 <= number <= 255:
-        raise ValueError(f"{rule.protocol[:80]!r} is no protocol")
-    return 58 if number == 1 and rule.ethertype == "IPv6" else number
-
-
 def _bounded(value: int, most: int) -> int:
     if not 0 <= value <= most:
         raise ValueError(f"{value} is not within 0 and {most}")
@@ -78,7 +67,7 @@ def _ports(rule: Rule) -> str:
 
 
 def _protocol(rule: Rule) -> str:
-    number = protocol_number(rule)
+    number = number_of(rule.protocol, rule.ethertype)
     if number is None:
         return ""
     if number in IN_HEADERS and rule.ethertype == "IPv6":
@@ -96,7 +85,7 @@ def _protocol(rule: Rule) -> str:
 
 def _answering(rule: Rule) -> list[str]:
     """Matches of what comes back by connections of the rule's protocol: answers, then errors about any of their packets."""
-    number = protocol_number(rule)
+    number = number_of(rule.protocol, rule.ethertype)
     if number is None:
         return [""]
     if number in IN_HEADERS and rule.ethertype == "IPv6":

@@ -312,7 +312,8 @@ def rule_of(one: Mapping[str, Any], direction: str) -> dict[str, Any]:
     found: dict[str, Any] = {"direction": direction}
     protocol = str(one.get("IpProtocol", "-1"))
     if protocol != "-1":
-        found["protocol"] = protocol
+        # In EC2, 0 is one protocol. In Neutron, it would allow all of them.
+        found["protocol"] = "hopopt" if protocol == "0" else protocol
         for name, ours in (("FromPort", "port_range_min"), ("ToPort", "port_range_max")):
             if one.get(name) is not None and str(one[name]) != "-1":
                 found[ours] = one[name]
