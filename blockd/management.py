@@ -50,6 +50,10 @@ async def forget_volume(db: Connection, row: Row) -> None:
         raise bad_request("Volume cannot be unmanaged while it has snapshots.")
     if await volumes.attachments_of(db, row["id"]):
         raise bad_request("Volume cannot be unmanaged while it is attached.")
+    if row["group_id"] is not None:
+        raise bad_request("Volume cannot be unmanaged while it belongs to a group.")
+    if row["migration_status"] in {"migrating", "starting"}:
+        raise bad_request("Volume cannot be unmanaged while it is being migrated.")
     await names.check_free_to_leave(db, row)
     await rows.delete(db, TABLE, TABLE.c.engine_id == row["engine_id"])
     await rows.insert(

@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import logging
 
-from blockd import attachments, names, snapshots, volumes, work
+from blockd import names, snapshots, volumes, work
 from blockd.service import Service
 from blockd.sight import about
 from blockd.states import SnapshotEvent, VolumeEvent
 from core import rows
 from core.api.context import RequestContext
 from core.api.fault import bad_request
+from core.callbacks import Event
 from core.database import Connection
 from core.errors import Refused
 from core.rows import Row
@@ -96,9 +97,12 @@ async def check(
     if row["migration_status"] in {"migrating", "starting"}:
         raise bad_request(f"Volume {row['id']} is being migrated.")
     held = await volumes.attachments_of(db, row["id"])
-    if held and not force:
+    # As in Cinder, force overrides the status only, never a completed attachment.
+    if any(not force or attachment["status"] == "attached" for attachment in held):
         raise bad_request(f"Volume {row['id']} is still attached, detach volume first.")
-    await attachments.check_no_server(db, service, context, *held)
+    # Compute vetoes the removal of attachments in progress, even for a caller with a service role.
+    attachment_ids = [attachment["id"] for attachment in held]
+    await service.callbacks.notify(db, "attachment", Event.BEFORE_DELETE, attachment_ids)
     if row["group_id"] is not None:
         raise bad_request(f"Volume {row['id']} belongs to a group.")
     found = await volumes.snapshots_of(db, row["id"])
@@ -107,6 +111,9 @@ async def check(
             f"Volume {row['id']} still has {len(found)} dependent snapshots: delete these first."
         )
     for one in found:
+        foreign = one["project_id"] != row["project_id"]
+        if foreign and not force and not context.may("context_is_admin"):
+            raise bad_request(f"Volume {row['id']} has snapshots that belong to another project.")
         idle = force or one["status"] in {"available", "error", "deleting"}
         if one["group_snapshot_id"] or not idle:
             raise bad_request(

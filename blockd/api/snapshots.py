@@ -245,6 +245,8 @@ class Snapshots:
             row = await self._row(db, call)
             if row["status"] not in {"available", "error"}:
                 raise Fault(400, f"Invalid snapshot: {row['id']} is {row['status']}.")
+            if row["group_snapshot_id"] is not None:
+                raise bad_request(f"Invalid snapshot: {row['id']} must not be part of a group.")
             volume = await volumes.get(db, row["volume_id"])
             if volume["engine_id"] != row["engine_id"]:  # nobody would find it again
                 raise bad_request("The volume has had another image since that snapshot.")

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 
 from blockd import groups, making, names, removal, volumes
 from blockd.api.paths import both
-from blockd.api.shape import DESCRIPTION, NAME, flag, metadata, one, stripped, truth, uuid
+from blockd.api.shape import DESCRIPTION, NAME, flag, metadata, one, stripped, uuid
 from blockd.api.volume_view import brief, context_of, extended, full
 from blockd.listing import Listing, Page, answer, conditions, owned, page
 from blockd.listing import truth as asked
@@ -228,7 +228,7 @@ class Volumes:
     async def delete(self, call: Call) -> Answer:
         """Accept a removal."""
         cascade = asked(call.query.get("cascade") or "false", "cascade")
-        force = call.microversion >= (3, 23) and truth(call.query.get("force") or "false")
+        force = call.microversion >= (3, 23) and asked(call.query.get("force") or "false", "force")
         async with self._database.write() as db:
             row = await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
             if force:

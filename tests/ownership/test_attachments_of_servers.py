@@ -52,7 +52,6 @@ def test_no_action_takes_a_volume_from_its_server(one: Attaching) -> None:
         {"os-detach": {}},
         {"os-terminate_connection": {"connector": {"ip": "192.0.2.1"}}},
         {"os-force_detach": {"connector": CONNECTOR}},
-        {"os-force_delete": {}},
         {"os-reset_status": {"status": "available", "attach_status": "detached"}},
     ):
         assert one.ask("POST", one.action, body, "admin") == 409, body
@@ -60,6 +59,24 @@ def test_no_action_takes_a_volume_from_its_server(one: Attaching) -> None:
     one.site.call("DELETE", f"/servers/{one.server}/os-volume_attachments/{one.volume}")
     one.site.settle()
     assert one.status == "available"
+
+
+@pytest.mark.parametrize("who", ["admin", "service"])
+def test_force_does_not_delete_the_volume_of_a_server(one: Attaching, who: str) -> None:
+    """Cinder answers 400 for an attached volume. Compute protects an attachment in progress."""
+
+    def statuses() -> set[int]:
+        path = f"/volumes/{one.volume}?force=true"
+        return {
+            one.ask("DELETE", path, who=who),
+            one.ask("DELETE", f"{path}&cascade=true", who=who),
+            one.ask("POST", one.action, {"os-force_delete": {}}, who),
+        }
+
+    assert statuses() == {409}
+    one.site.settle()
+    assert statuses() == {400}
+    assert one.status == "in-use"
 
 
 def test_nobody_else_changes_an_attachment_that_is_on_its_way(one: Attaching) -> None:
