@@ -14,7 +14,7 @@ from typing import NamedTuple, cast
 from urllib.parse import urlsplit
 
 from bench.response import BadResponse, ResponseParser, header_fields
-from core.errors import RingstackError
+from core.errors import RingstackError, describe
 
 Body = bytes | AsyncIterator[bytes] | Iterable[bytes]
 
@@ -206,7 +206,7 @@ class Connection(asyncio.Protocol):
 
 def failure(error: Exception) -> Failed:
     """Any reason why a connection ended, as the one error of this module."""
-    return error if isinstance(error, Failed) else Failed("ConnectionFailed", str(error))
+    return error if isinstance(error, Failed) else Failed("ConnectionFailed", describe(error))
 
 
 async def _pieces_of(body: AsyncIterator[bytes] | Iterable[bytes]) -> AsyncIterator[bytes]:
@@ -310,7 +310,9 @@ class Pool:
                 Connection, *self._address
             )
         except OSError as error:
-            raise Failed("NoConnection", f"{self.host}: {error.strerror or error}") from None
+            raise Failed(
+                "NoConnection", f"{self.host}: {error.strerror or describe(error)}"
+            ) from None
         self._all.add(connection)
         return connection
 

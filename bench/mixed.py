@@ -23,6 +23,7 @@ from bench.key import KEY_COUNT, key_body, key_name
 from bench.object import remove
 from bench.target import Target
 from cli.env import near_variables
+from core.errors import failure_reason
 from core.installation import Installation
 
 ROOT = Path(__file__).parent.parent
@@ -161,7 +162,9 @@ def run_locust(
         try:
             return json.loads(done.stdout), failures_in(Path(directory) / "run_failures.csv")
         except (json.JSONDecodeError, OSError):
-            raise Failed("LocustFailed", f"locust: {done.stderr.strip()[-800:]}") from None
+            raise Failed(
+                "LocustFailed", f"locust: {failure_reason(done.returncode, done.stderr)}"
+            ) from None
 
 
 def failures_in(path: Path) -> dict[str, int]:

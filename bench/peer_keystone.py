@@ -20,6 +20,7 @@ from pathlib import Path
 from bench.connection import Failed
 from bench.peer import Peer
 from bench.peer_swift import free_ports, owner, signal_group
+from core.errors import failure_reason
 
 PACKAGES = ("keystone==30.0.0", "uwsgi")
 USER, PROJECT, DOMAIN = "admin", "admin", "default"
@@ -101,7 +102,10 @@ class KeystonePeer(Peer):
             cwd=self.directory,
         )
         if done.returncode:
-            raise Failed("PeerFailed", f"keystone-manage {arguments[0]}: {done.stderr[-600:]}")
+            raise Failed(
+                "PeerFailed",
+                f"keystone-manage {arguments[0]}: {failure_reason(done.returncode, done.stderr)}",
+            )
 
     def _spawn(self) -> None:
         command = [

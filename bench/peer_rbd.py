@@ -16,7 +16,7 @@ from pathlib import Path
 
 from bench.peer import Peer
 from bench.peer_swift import free_ports
-from core.errors import Refused, Unavailable
+from core.errors import Refused, Unavailable, failure_reason
 
 TOOLS = {"ceph-mon": "ceph-mon", "ceph-osd": "ceph-osd", "rbd": "ceph-common"}
 PLUGIN = "qemu-block-extra"  # with which qemu-nbd speaks RBD
@@ -105,7 +105,9 @@ class RbdPeer(Peer):
             check=False,
         )
         if done.returncode:
-            raise Unavailable("PeerFailed", f"{words[0]}: {done.stderr.strip()[-600:]}")
+            raise Unavailable(
+                "PeerFailed", f"{words[0]}: {failure_reason(done.returncode, done.stderr)}"
+            )
 
     def _spawn(self, *words: str) -> None:
         with (self._directory / f"{len(self._processes)}.out").open("wb") as out:

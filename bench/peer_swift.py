@@ -21,6 +21,7 @@ from pathlib import Path
 
 from bench.connection import Failed
 from bench.peer import Peer
+from core.errors import failure_reason
 
 DISTRIBUTION = "swift==2.38.3"
 DEVICES = ("d1", "d2", "d3", "d4")
@@ -155,7 +156,7 @@ class SwiftPeer(Peer):
             check=False,
         )
         if done.returncode:
-            raise Failed("PeerFailed", f"Swift: {done.stderr.strip()[-600:]}")
+            raise Failed("PeerFailed", f"Swift: {failure_reason(done.returncode, done.stderr)}")
         return done.stdout
 
     def _configure(self) -> None:

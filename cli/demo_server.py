@@ -20,7 +20,7 @@ import click
 from cli.openstack import Body, OpenStack, until
 from cli.seed import IMAGE, PRIVATE, PUBLIC
 from computed.daemons import HostDaemons
-from core.errors import NotFound, Refused, Unavailable
+from core.errors import NotFound, Refused, Unavailable, failure_reason
 from core.installation import Installation
 from core.real import RealEnv
 
@@ -28,6 +28,7 @@ NAME = "demo"
 FLAVOR = "tiny"
 READY_S = 120.0
 STEP_S = 60.0
+CONNECT_S = 20
 PROMPT = "login:"
 COMPUTE, NETWORK, VOLUME = "/compute/v2.1", "/network/v2.0", "/volume/v3"
 
@@ -134,16 +135,14 @@ class Demo:
 
     async def _ssh(self, command: str) -> str:
         """Output of a command in the guest. Raises Unavailable."""
-        options = ("StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "ConnectTimeout=3")
+        options = (
+            *("StrictHostKeyChecking=no", "UserKnownHostsFile=/dev/null", "BatchMode=yes"),
+            # A busy, emulated guest needs seconds for its banner. `-q` would also hide errors.
+            *(f"ConnectTimeout={CONNECT_S}", "LogLevel=ERROR"),
+        )
         process = await asyncio.create_subprocess_exec(
-            *(
-                "ssh",
-                "-q",
-                "-i",
-                str(self._key),
-                *(word for one in options for word in ("-o", one)),
-            ),
-            *("-o", "BatchMode=yes", f"root@{self._address}", command),
+            *("ssh", "-i", str(self._key), *(f"-o{option}" for option in options)),
+            *(f"root@{self._address}", command),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
@@ -155,7 +154,8 @@ class Demo:
             process.kill()
             raise Unavailable("Ssh", f"the guest does not finish `{command}`") from None
         if process.returncode:
-            raise Unavailable("Ssh", f"`{command}` failed in the guest: {said.decode().strip()}")
+            reason = failure_reason(process.returncode, said.decode(errors="replace"))
+            raise Unavailable("Ssh", f"`{command}` failed over SSH to {self._address}: {reason}")
         return output.decode()
 
     async def _answers(self) -> bool | None:

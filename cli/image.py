@@ -28,7 +28,7 @@ from rich.progress import BarColumn, DownloadColumn, Progress, TextColumn, Trans
 from cli.openstack import OpenStack
 from cli.options import credentials_option, json_option
 from core.api.client import Client, Reply
-from core.errors import Conflict, NotFound, Refused, Unavailable
+from core.errors import Conflict, NotFound, Refused, Unavailable, describe
 from core.installation import Installation, host_of, near_url
 from imaged.formats.detect import CONVERTED, detect, refusal
 from imaged.formats.finding import Finding
@@ -181,7 +181,7 @@ def opened(url: str) -> Iterator[Any]:
         with urllib.request.urlopen(url, timeout=TIMEOUT_S) as answer:  # noqa: S310 - an operator's URL
             yield answer
     except (urllib.error.URLError, OSError, http.client.HTTPException) as error:
-        raise Unavailable("NoAnswer", f"{url}: {error}") from None
+        raise Unavailable("NoAnswer", f"{url}: {describe(error)}") from None
 
 
 def fetch(url: str, path: Path, console: Console) -> str:
@@ -276,7 +276,7 @@ class Cloud:
                 answer = connection.getresponse()
                 raw = answer.read()
             except (OSError, http.client.HTTPException) as error:
-                raise Unavailable("Broken", f"the upload broke off: {error}") from None
+                raise Unavailable("Broken", f"the upload broke off: {describe(error)}") from None
         connection.close()
         if answer.status != 204:
             answered(Reply(answer.status, {}, raw))

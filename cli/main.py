@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from core.errors import Refused, RingstackError
+from core.errors import Refused, RingstackError, describe
 
 COMMANDS = {
     "up": ("cli.up", "Start a cloud on this machine (made at the first start)."),
@@ -120,6 +120,9 @@ class LazyGroup(click.Group):
         ) as error:  # a disk that is full or can only be read, a path that leads nowhere
             if error.errno in {errno.ENOSPC, errno.EDQUOT} and not error.filename:
                 raise click.ClickException(f"{error.strerror}: make some room first") from error
+            if isinstance(error, TimeoutError):
+                text = f"`ringstack {ctx.invoked_subcommand}` failed: {describe(error)}"
+                raise click.ClickException(text) from error
             if not error.filename:
                 raise
             raise click.ClickException(f"{error.filename}: {error.strerror}") from error

@@ -82,3 +82,19 @@ class Corrupt(RingstackError):
 
 class Bug(RingstackError):
     """An invariant of our own is broken; the process stops rather than guess."""
+
+
+def describe(error: BaseException) -> str:
+    """Return the text of an exception, or a description of its type if the text is empty.
+
+    Timeouts and several connection errors have no text. `error or "..."` does not detect that,
+    because every exception is truthy.
+    """
+    fallback = "timed out" if isinstance(error, TimeoutError) else type(error).__name__
+    return str(error).strip() or fallback
+
+
+def failure_reason(status: int, stderr: str) -> str:
+    """Return why a subprocess failed: the end of its error output, and its exit status."""
+    ending = f"killed by signal {-status}" if status < 0 else f"exit status {status}"
+    return f"{stderr.strip()[-500:] or 'no error output'} ({ending})"

@@ -12,7 +12,7 @@ import hashlib
 from pathlib import Path
 
 from core.command import run
-from core.errors import Unavailable
+from core.errors import Unavailable, failure_reason
 from core.installation import Installation
 
 NAMED = Path("/run/netns")  # where `ip netns` keeps them
@@ -63,4 +63,6 @@ async def remove(name: str) -> None:
 async def _run(*words: str) -> None:
     done = await run(*words)
     if done.status:
-        raise Unavailable("Namespace", f"{' '.join(words)}: {done.errors}")
+        raise Unavailable(
+            "Namespace", f"{' '.join(words)}: {failure_reason(done.status, done.errors)}"
+        )

@@ -6,7 +6,7 @@ import asyncio
 import ssl
 
 from core import frame as framing
-from core.errors import Conflict, Corrupt, Refused, Unavailable
+from core.errors import Conflict, Corrupt, Refused, Unavailable, describe
 from core.frame import Frame
 from core.link import split_host
 from noded import wire
@@ -91,7 +91,7 @@ async def _call(address: str, operation: int, body: bytes, context: ssl.SSLConte
     except ssl.SSLCertVerificationError as error:
         raise Refused("OtherCluster", f"{address}: {error.verify_message}") from None
     except (OSError, TimeoutError, asyncio.IncompleteReadError, Corrupt) as error:
-        raise Unavailable("NoAnswer", f"no answer from {address}: {error or 'too slow'}") from None
+        raise Unavailable("NoAnswer", f"no answer from {address}: {describe(error)}") from None
     return Frame(
         head.call,
         head.operation,

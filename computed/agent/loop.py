@@ -27,7 +27,7 @@ from computed.port import (
     Hypervisor,
     Observed,
 )
-from core.errors import RingstackError, Unavailable
+from core.errors import RingstackError, Unavailable, describe
 from core.real import write_durably
 
 log = logging.getLogger("ringstack.compute")
@@ -257,7 +257,7 @@ class Agent:
         except Exception as error:
             if not isinstance(error, (RingstackError, OSError)):
                 log.exception("a step for server %s failed", server_id)
-            reason = error.message if isinstance(error, RingstackError) else str(error)
+            reason = error.message if isinstance(error, RingstackError) else describe(error)
             fault = self._faults.setdefault(server_id, _Fault(reason))
             fault.reason = reason
             fault.after_s = loop.time() + RETRY_S[min(fault.attempts, len(RETRY_S) - 1)]

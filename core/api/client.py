@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 import httptools
 import msgspec
 
-from core.errors import Unavailable
+from core.errors import Unavailable, describe
 from core.http_message import header_text
 from core.trace import Asking
 
@@ -107,7 +107,7 @@ class Client:
                 return await self._exchange(head.encode("latin-1") + b"\r\n", data, method)
         except (OSError, TimeoutError, httptools.HttpParserError) as error:
             raise Unavailable(
-                "NoAnswer", f"{self._authority} does not answer: {error or 'too slow'}"
+                "NoAnswer", f"{self._authority} does not answer: {describe(error)}"
             ) from None
 
     async def _exchange(self, head: bytes, data: bytes, method: str) -> Reply:

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 
 from core import command
-from core.errors import Unavailable
+from core.errors import Unavailable, failure_reason
 
 FAMILIES = frozenset({"ip", "inet"})
 SIDES = ("saddr", "daddr")
@@ -24,7 +24,9 @@ async def _nft(*arguments: str) -> bytes:
     """What `nft` says. Raises Unavailable."""
     done = await command.run("nft", *arguments)
     if done.status:
-        raise Unavailable("Rules", f"nft {' '.join(arguments)}: {done.errors[:500]}")
+        raise Unavailable(
+            "Rules", f"nft {' '.join(arguments)}: {failure_reason(done.status, done.errors)}"
+        )
     return done.output
 
 
