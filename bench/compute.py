@@ -18,6 +18,9 @@ from typing import Any
 import sqlalchemy as sa
 import uvloop
 
+import networkd.app
+import networkd.rules
+import networkd.service
 from computed import creating, flavors, hosts, making, placing, servers
 from computed.app import make_app, prepare
 from computed.port import Capacity
@@ -32,6 +35,7 @@ from core.policy import Policy
 from core.process import collect_rarely
 from core.real import RealEnv
 from core.rows import Row, insert, update
+from networkd.port_api import PortAPI
 
 ROUNDS = 200
 LIST_ROUNDS = 20
@@ -206,7 +210,11 @@ async def measure(directory: Path, host_count: int, server_count: int) -> None:
     database = Database(f"sqlite+aiosqlite:///{directory}/cloud.db")
     nobody: Any = None
     policy = Policy(RULES, directory / "compute.yaml")
-    service = Service(env, database, policy, nobody, nobody, nobody, nobody, nobody)
+    # Server listings read network names and security groups from the Networking service.
+    network_policy = Policy(networkd.rules.RULES, directory / "network.yaml")
+    networks = networkd.service.Service(env, database, network_policy)
+    await networkd.app.prepare(networks)
+    service = Service(env, database, policy, PortAPI(networks), nobody, nobody, nobody, nobody)
     await prepare(service)
     await fill(service, host_count, server_count)
     for name, values in (
