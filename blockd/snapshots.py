@@ -93,12 +93,18 @@ async def add(
 
 
 async def create(
-    db: Connection, service: Service, context: RequestContext, volume: Row, given: Row
+    db: Connection,
+    service: Service,
+    context: RequestContext,
+    volume: Row,
+    given: Row,
+    *,
+    delay_s: int = 0,
 ) -> Row:
     """A new snapshot, and the job that takes it. Raises Fault 400, 413."""
     volumes.check_status(volume, *USABLE)
     row = await add(db, service, context, volume, given)
-    await work.add(db, service, context, "snapshot.create", row["id"])
+    await work.add(db, service, context, "snapshot.create", row["id"], delay_s=delay_s)
     return row
 
 

@@ -25,6 +25,7 @@ from blockd import (
     volumes,
     work,
 )
+from blockd.filesystems import Filesystem
 from blockd.service import Service
 from blockd.sight import about, allowed, own_project, visible
 from blockd.states import RESTING, SnapshotEvent, VolumeEvent
@@ -37,6 +38,8 @@ from core.rows import Row
 from imaged.image_api import Location
 
 log = logging.getLogger("ringstack.block")
+
+DEFERRED_S = 86_400  # longer than any job that starts or deletes a deferred snapshot
 
 
 class Volume(msgspec.Struct, frozen=True):
@@ -62,6 +65,7 @@ class VolumeRequest(msgspec.Struct, frozen=True):
     image_id: str = ""
     snapshot_id: str = ""
     volume_type: str = ""
+    filesystem: Filesystem | None = None  # only for a volume without an image or a snapshot
 
 
 class Snapshot(msgspec.Struct, frozen=True):
@@ -107,7 +111,8 @@ class VolumeAPI:
         with refusals():
             own = {"project_id": own_project(asked), "user_id": asked.identity.user_id}
             asked.allow(of=own)
-            return await _volume(db, await making.begin(db, self._service, asked, given))
+            row = await making.begin(db, self._service, asked, given, filesystem=request.filesystem)
+            return await _volume(db, row)
 
     async def delete(self, db: Connection, context: RequestContext, volume_id: str) -> None:
         """Begin to remove a volume of the caller's, whether it is still being made or not.
@@ -228,15 +233,30 @@ class VolumeAPI:
             return _snapshot(row, await volumes.get(db, row["volume_id"]))
 
     async def snapshot_create(
-        self, db: Connection, context: RequestContext, volume_id: str, name: str
+        self,
+        db: Connection,
+        context: RequestContext,
+        volume_id: str,
+        name: str,
+        *,
+        deferred: bool = False,
     ) -> Snapshot:
-        """Begin a snapshot of a volume, attached or not. Raises NotFound, Refused ("OverQuota")."""
+        """Begin a snapshot of a volume, attached or not. Raises NotFound, Refused ("OverQuota").
+
+        A `deferred` snapshot counts against the quota at once, but waits for `snapshots_start`.
+        """
         asked = self._asked(context, "volume:create_snapshot")
         with refusals():
             volume = await _allowed(db, asked, volume_id)
             given = {"name": name}
-            row = await snapshots.create(db, self._service, asked, volume, given)
+            delay_s = DEFERRED_S if deferred else 0
+            row = await snapshots.create(db, self._service, asked, volume, given, delay_s=delay_s)
             return _snapshot(row, volume)
+
+    async def snapshots_start(self, db: Connection, snapshot_ids: Sequence[str]) -> None:
+        """Take deferred snapshots now. Snapshots that are taken or deleted are skipped."""
+        for snapshot_id in snapshot_ids:
+            await work.hurry(db, self._service, snapshot_id, "snapshot.create")
 
     async def snapshot_delete(
         self, db: Connection, context: RequestContext, snapshot_id: str

@@ -32,6 +32,10 @@ TOOLS = {  # of images in other forms than raw, and of `ringstack volume attach`
     "nbdfuse": "libnbd-bin",
     "nbdkit": "nbdkit",
     "fusermount3": "fuse3",
+    # for the ephemeral disks of servers
+    "mke2fs": "e2fsprogs",
+    "mkfs.vfat": "dosfstools",
+    "mkfs.xfs": "xfsprogs",
 }
 TOOL_FILES = {Path(OVMF.code): "ovmf"}  # of images that ask for UEFI
 FILES = {

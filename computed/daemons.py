@@ -9,6 +9,7 @@ from urllib.parse import quote
 
 from computed.agent.console_lines import WAIT_S
 from computed.fault import said
+from computed.port import FREEZE_TIMEOUT_S, THAW_TIMEOUT_S
 from core.api.client import Reply
 from core.env import Env
 from core.errors import Conflict, NotFound, Refused, Unavailable
@@ -17,6 +18,7 @@ from core.service_link import ServiceLink
 from core.trust import Trust
 
 ASK_S = 10.0
+QUIESCE_S = FREEZE_TIMEOUT_S + THAW_TIMEOUT_S + ASK_S  # A request may queue behind the other verb.
 
 
 def check(reply: Reply, what: str) -> Any:
@@ -73,10 +75,12 @@ class HostDaemons:
             return ServiceLink(self._env, near, self._key, host=host)
         return ServiceLink(self._env, member.address, self._key, trust=self._trust, host=host)
 
-    async def _ask(self, host: str, method: str, path: str, body: Any = None) -> Reply:
+    async def _ask(
+        self, host: str, method: str, path: str, body: Any = None, timeout_s: float = ASK_S
+    ) -> Reply:
         link = self._link(host)
         try:
-            return await link.call(method, path, body, timeout_s=ASK_S)
+            return await link.call(method, path, body, timeout_s=timeout_s)
         finally:
             link.close()
 
@@ -119,3 +123,14 @@ class HostDaemons:
         told = {"user": user, "password": password}
         path = f"/password/{quote(server_id, safe='')}"
         check(await self._ask(host, "POST", path, told), "the guest's agent")
+
+    async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
+        """Freeze the guest's file systems under a lease."""
+        path = f"/freeze/{quote(server_id, safe='')}"
+        check(await self._ask(host, "POST", path, lease_id.encode(), QUIESCE_S), "freeze")
+
+    async def thaw(self, host: str, server_id: str, lease_id: str) -> bool:
+        """Thaw the guest, and return True if it stayed frozen under this lease."""
+        path = f"/thaw/{quote(server_id, safe='')}"
+        reply = await self._ask(host, "POST", path, lease_id.encode(), QUIESCE_S)
+        return bool(check(reply, "thaw")["stayed_frozen"])

@@ -54,6 +54,7 @@ class Machine:
     load: float = 0.05  # the share of its processors that the guest uses
     booted: tuple[str, ...] = ()  # with these disks, the last time
     passwords: dict[str, str] = field(default_factory=dict)  # set by the guest's agent
+    frozen: bool = False  # The guest agent has frozen the file systems.
     consoles: list[socket.socket] = field(
         default_factory=list
     )  # its ends of those that were opened
@@ -151,7 +152,7 @@ class FakeHypervisor:
         """Power on."""
         machine = self._machine("start", server_id)
         if machine.power in OFF:
-            machine.power = RUNNING
+            machine.power, machine.frozen = RUNNING, False
             machine.boots += 1
             machine.booted = tuple(machine.disks)
             machine.started_us = self._env.wall_us()
@@ -278,6 +279,24 @@ class FakeHypervisor:
         if not machine.domain.guest_agent or machine.power != RUNNING:
             raise Unavailable("NoAgent", "the guest's agent does not answer")
         machine.passwords[user] = password
+
+    async def freeze(self, server_id: str) -> int:
+        """Freeze the guest's only file system."""
+        machine = self._machine("freeze", server_id)
+        if not machine.domain.guest_agent or machine.power != RUNNING:
+            raise Unavailable("NoAgent", "the guest agent does not respond")
+        machine.frozen = True
+        return 1
+
+    async def thaw(self, server_id: str) -> int:
+        """Thaw the guest's only file system."""
+        machine = self._machine("thaw", server_id)
+        if machine.power in OFF:
+            return 0
+        if not machine.domain.guest_agent or machine.power != RUNNING:
+            raise Unavailable("NoAgent", "the guest agent does not respond")
+        was_frozen, machine.frozen = machine.frozen, False
+        return int(was_frozen)
 
     async def diagnostics(self, server_id: str) -> dict[str, object]:
         """Counters in the form of microversion 2.48."""

@@ -12,7 +12,7 @@ from typing import Any
 
 from core.rows import Row
 
-YES = frozenset({"yes", "true", "1", "on"})
+YES = frozenset({"yes", "y", "true", "t", "1", "on"})
 STOP_S = 60
 USUAL = "virtio"  # of disks and interfaces
 NO = ("false", "no", "0", "off")
@@ -22,6 +22,7 @@ HARDWARE: Mapping[
 ] = {  # what is built, and first what is meant when nothing is said
     "architecture": X86,
     "hw_architecture": X86,
+    "hw_cdrom_bus": ("ide", "sata", "scsi", "usb"),
     "hw_disk_bus": (USUAL, "scsi", "sata", "ide", "usb"),
     "hw_firmware_type": ("bios", "uefi"),
     "hw_mem_encryption": NO,  # who asks for protection gets it, or no server
@@ -59,6 +60,24 @@ def disk_bus(properties: Mapping[str, Any]) -> str:
     return _hardware(properties, "hw_disk_bus")
 
 
+def cdrom_bus(properties: Mapping[str, Any]) -> str:
+    """Return the bus for the config drive and other CD-ROMs.
+
+    Nova's defaults are IDE on `pc` and SATA on `q35`. Debian's cloud kernel has no SATA driver,
+    so a `q35` guest with virtio disks gets virtio-scsi instead, unless it runs Windows.
+    """
+    bus = _hardware(properties, "hw_cdrom_bus")
+    if bus != "ide" or machine(properties) == PC:
+        return bus
+    has_virtio = disk_bus(properties) in {USUAL, "scsi"} and not is_windows(properties)
+    return "scsi" if has_virtio else "sata"
+
+
+def is_windows(properties: Mapping[str, Any]) -> bool:
+    """Return True if the image property `os_type` is `windows`."""
+    return str(properties.get("os_type", "")).lower() == "windows"
+
+
 def interface_model(properties: Mapping[str, Any]) -> str:
     """Which network card a machine has."""
     return _hardware(properties, "hw_vif_model")
@@ -85,6 +104,12 @@ def has_agent(server: Row) -> bool:
     """Whether a QEMU guest agent is promised."""
     told = str(server["image"].get("properties", {}).get("hw_qemu_guest_agent", ""))
     return told.lower() in YES
+
+
+def requires_quiesce(server: Row) -> bool:
+    """Return True if the image property `os_require_quiesce` is set."""
+    value = server["image"].get("properties", {}).get("os_require_quiesce", "")
+    return str(value).lower() in YES
 
 
 def stop_s(server: Row) -> int:

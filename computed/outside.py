@@ -42,3 +42,17 @@ class Daemons(Protocol):
     async def set_password(self, host: str, server_id: str, user: str, password: str) -> None:
         """Have the guest's agent set a password. Raises Unavailable when none answers."""
         ...
+
+    async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
+        """Freeze the guest's file systems until `thaw`, or until the host's lease expires.
+
+        Raises NotFound or Unavailable. After an error, the host agent thaws the guest.
+        """
+        ...
+
+    async def thaw(self, host: str, server_id: str, lease_id: str) -> bool:
+        """Thaw the guest, and return True if it stayed frozen since `freeze` with this lease.
+
+        Raises NotFound or Unavailable.
+        """
+        ...

@@ -18,6 +18,8 @@ import msgspec
 RUNNING, STOPPED, PAUSED, SUSPENDED, ABSENT = "running", "stopped", "paused", "suspended", "absent"
 SCREEN, SERIAL = "vnc", "serial"  # kinds of consoles
 CRASHED = "crashed"  # only observed: off, and neither its guest nor anybody here turned it off
+FREEZE_TIMEOUT_S = 60  # for the guest agent, which first writes all dirty pages to the disks
+THAW_TIMEOUT_S = 20
 
 
 class Disk(msgspec.Struct, frozen=True):
@@ -66,6 +68,9 @@ class Domain(msgspec.Struct, frozen=True):
     user_id: str = ""
     display_name: str = ""
     flavor_name: str = ""
+    config_drive_copies: dict[str, str] = {}  # path: the path in `config_drive` that it repeats
+    config_drive_bus: str = "ide"
+    local_time: bool = False  # The real-time clock shows the host's local time instead of UTC.
 
 
 class Order(msgspec.Struct, frozen=True):
@@ -232,6 +237,21 @@ class Hypervisor(Protocol):
 
     async def set_password(self, server_id: str, user: str, password: str) -> None:
         """Ask the guest's agent to set a password. Raises Unavailable when it does not answer."""
+        ...
+
+    async def freeze(self, server_id: str) -> int:
+        """Flush and freeze the guest's file systems through its agent, and return their number.
+
+        Raises Unavailable if the agent fails or does not respond. The guest may still freeze
+        after such an error, so the caller must thaw it in either case.
+        """
+        ...
+
+    async def thaw(self, server_id: str) -> int:
+        """Thaw the guest's file systems and return how many were frozen (0 if it is powered off).
+
+        Raises Unavailable if the agent does not respond, or the guest is paused or suspended.
+        """
         ...
 
     async def diagnostics(self, server_id: str) -> dict[str, object]:

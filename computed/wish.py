@@ -77,10 +77,8 @@ def domain_of(facts: Facts) -> Domain:
     """The machine of a server. Pure."""
     server, disks, nics, _ = facts
     flavor, properties = server["flavor"], server["image"].get("properties", {})
-    model, drive = guest.interface_model(properties), dict[str, str]()
-    if server["config_drive"]:
-        files = metadata.drive_files(facts)
-        drive = {path: base64.b64encode(data).decode() for path, data in files.items()}
+    model = guest.interface_model(properties)
+    drive, copies = _deduplicate(metadata.drive_files(facts) if server["config_drive"] else {})
     return Domain(
         server_id=server["id"],
         name=f"instance-{server['number']:08x}",
@@ -96,7 +94,23 @@ def domain_of(facts: Facts) -> Domain:
         user_id=server["user_id"],
         display_name=server["name"],
         flavor_name=flavor["name"],
+        config_drive_copies=copies,
+        config_drive_bus=guest.cdrom_bus(properties),
+        local_time=guest.is_windows(properties),
     )
+
+
+def _deduplicate(files: Mapping[str, bytes]) -> tuple[dict[str, str], dict[str, str]]:
+    """Split files into distinct contents (base64 by path) and copies (original path by path).
+
+    A config drive repeats the user data for each version, and hosts poll the whole desired state.
+    """
+    originals: dict[bytes, str] = {}
+    copies: dict[str, str] = {}
+    for path, data in files.items():
+        if originals.setdefault(data, path) != path:
+            copies[path] = originals[data]
+    return {path: base64.b64encode(data).decode() for data, path in originals.items()}, copies
 
 
 def lacks_root(facts: Facts) -> bool:

@@ -63,6 +63,7 @@ class Binding(msgspec.Struct, frozen=True):
     device_id: str
     device_owner: str
     host: str
+    hostname: str = ""  # in lower case; becomes the `dns_name` of a port that the device acquires
 
 
 class PortAPI:
@@ -166,6 +167,8 @@ class PortAPI:
         """
         asker = context.under(self._service.policy)
         named: Row = {"network_id": network_id, "device_id": binding.device_id}
+        if binding.hostname:
+            named["dns_name"] = binding.hostname
         if group_ids:
             named["security_groups"] = list(group_ids)
         if address:
@@ -193,9 +196,25 @@ class PortAPI:
             raise in_use("PortInUse", f"Port {port_id} is still in use.")
         self._ports.permit_change(asker, target_of(view), {"device_id": binding.device_id})
         bound = _bound(binding)
+        if binding.hostname and row["device_id"] != binding.device_id:
+            _check_dns_name(row, binding)
+            bound["dns_name"] = binding.hostname
         await self._change(db, asker, row, bound)
         status = view["status"] if binding.host == row["host"] else PortEvent.BOUND.value.to
         return (await _ports(db, [{**view, **bound, "status": status}]))[0]
+
+    async def rename_port(
+        self, db: Connection, port_id: str, binding: Binding, hostname: str
+    ) -> None:
+        """Change the `dns_name` of a device's port from `binding.hostname` to `hostname`.
+
+        Does nothing if the port is gone, belongs to another device, or was renamed by its owner.
+        """
+        row = await rows.by_id(db, ports.TABLE, port_id)
+        if row is None or row["device_id"] != binding.device_id:
+            return
+        if row["dns_name"] in {"", binding.hostname} and row["dns_name"] != hostname:
+            await self._change(db, self._own(), row, {"dns_name": hostname})
 
     async def release_port(
         self, db: Connection, port_id: str, device_id: str, *, let_go: bool = False
@@ -203,7 +222,8 @@ class PortAPI:
         """Take a port from a device; nothing when it is gone or another's. Its addresses rest, unless the device has `let_go` of them."""
         row = await rows.by_id(db, ports.TABLE, port_id)
         if row is not None and row["device_id"] == device_id:
-            await self._change(db, self._own(), row, _bound(Binding("", "", "")))
+            unbound = {**_bound(Binding("", "", "")), "dns_name": ""}
+            await self._change(db, self._own(), row, unbound)
             if let_go:
                 await quarantine.lift(db, row)
 
@@ -256,6 +276,17 @@ def _bound(binding: Binding) -> Row:
         "device_owner": binding.device_owner,
         HOST_ID: binding.host,
     }
+
+
+def _check_dns_name(port: Row, binding: Binding) -> None:
+    """Raise Conflict if the port already has another name, as Nova does (PortNotUsableDNS)."""
+    if port["dns_name"] not in {"", binding.hostname}:
+        raise in_use(
+            "PortNotUsableDNS",
+            f"Port {port['id']} not usable for instance {binding.device_id}. Value"
+            f" {port['dns_name']} assigned to dns_name attribute does not match instance's"
+            f" hostname {binding.hostname}",
+        )
 
 
 def _group_id(held: Sequence[Row], name: str) -> str:

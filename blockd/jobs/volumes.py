@@ -11,6 +11,7 @@ from contextlib import suppress
 from blockd import attachments, messages, names, removal, serving, snapshots, volume_types, volumes
 from blockd import work as queue
 from blockd.copying import copy, last_writer
+from blockd.filesystems import Filesystem, format_volume
 from blockd.jobs import uploads
 from blockd.jobs.handler import Finish, JobHandler, nothing
 from blockd.service import GIB, Service
@@ -81,6 +82,9 @@ async def create(service: Service, work: Row) -> Finish:
         await make_from(service, row, kind, place.volume_id, place.snapshot_id, of=IMAGES)
     else:
         await make_empty(service, row, kind)
+        if "filesystem" in asked:
+            filesystem = Filesystem(**asked["filesystem"])
+            await format_volume(service.volumes, row["engine_id"], row["size"] * GIB, filesystem)
 
     async def finish(db: Connection) -> None:
         await volumes.move(db, service, row["id"], VolumeEvent.CREATED)

@@ -15,5 +15,6 @@ case "$1" in
       ip route replace default via "${router%% *}" dev "$interface"
     fi
     : >/etc/resolv.conf
+    [ -n "$domain" ] && echo "search $domain" >>/etc/resolv.conf
     for server in $dns; do echo "nameserver $server" >>/etc/resolv.conf; done ;;
 esac

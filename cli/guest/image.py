@@ -19,7 +19,7 @@ import tempfile
 from pathlib import Path
 
 from cli.guest.archive import Entry, archive, directory, link, program, text
-from core.errors import Refused
+from core.errors import Refused, failure_reason
 
 HERE = Path(__file__).parent
 CACHE = Path("~/.cache/ringstack/guest")
@@ -35,6 +35,7 @@ MODULES = (
     *("virtio_pci", "virtio_blk", "virtio_net", "virtio_scsi", "sd_mod", "virtio_rng"),
     *("virtio_balloon", "ext4", "crc32c_generic", "isofs", "evdev", "button", "ipv6"),
     *("vfat", "nls_cp437", "nls_ascii", "nls_utf8"),
+    *("ata_piix", "sr_mod"),  # for the config drive, which is a CD-ROM
 )
 COMMAND_LINE = (
     "console=tty0 console=ttyS0 quiet panic=-1 tsc=reliable no_timer_check cryptomgr.notests"
@@ -244,5 +245,6 @@ def run(*command: str | Path, cwd: Path | None = None, check: bool = True) -> st
         env={**os.environ, "PATH": path, "MTOOLS_SKIP_CHECK": "1"},
     )
     if check and done.returncode:
-        raise Refused("Guest", f"{command[0]} failed: {done.stderr.strip()[-500:]}")
+        reason = failure_reason(done.returncode, done.stderr)
+        raise Refused("Guest", f"{command[0]} failed: {reason}")
     return done.stdout

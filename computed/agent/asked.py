@@ -2,6 +2,7 @@
 
 `GET /log/SERVER`, `/diagnostics/SERVER`, `/screenshot/SERVER`, `POST /password/SERVER`. `POST /vnc/SERVER` or `/serial/SERVER` opens a
 console, which is read and written by GET and POST of the `/line/NAME` that it answers, and closed by DELETE.
+`POST /freeze/SERVER` and `POST /thaw/SERVER` take a lease id as their body; see `freezer`.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections.abc import Callable
 import msgspec
 
 from computed.agent.console_lines import ConsoleLines
+from computed.agent.freezer import Freezer
 from computed.port import Hypervisor
 from core import service_wire as wire
 from core.env import Env
@@ -22,6 +24,7 @@ from core.link import FrameServer, ServerConnection
 from core.service_calls import ServiceCalls
 
 PASSWORD_BYTES_MAX = 4096
+LEASE_BYTES_MAX = 64
 TYPED_BYTES_MAX = 1 << 20
 
 
@@ -35,8 +38,11 @@ class Password(msgspec.Struct, frozen=True):
 class Asked:
     """Answers for the machines of this process; `holder` finds the hypervisor of a server, or raises NotFound."""
 
-    def __init__(self, env: Env, holder: Callable[[str], Hypervisor]) -> None:
+    def __init__(
+        self, env: Env, holder: Callable[[str], Hypervisor], freezer: Freezer | None = None
+    ) -> None:
         self._holder = holder
+        self._freezer = freezer or Freezer(holder)
         self._lines = ConsoleLines(env)
 
     async def handle(self, request: Request) -> Response:
@@ -66,10 +72,21 @@ class Asked:
                 told = _password(await request.body.read_all(PASSWORD_BYTES_MAX))
                 await hypervisor.set_password(server_id, told.user, told.password)
                 return _json(200, {})
+            case "POST", ("freeze" | "thaw"):
+                return await self._quiesce(request, kind, server_id)
             case "POST", ("vnc" | "serial"):
                 line = await self._lines.open(await hypervisor.console(server_id, kind))
                 return _json(200, {"line": line})
         raise NotFound("NoQuestion", "an agent is not asked that")
+
+    async def _quiesce(self, request: Request, verb: str, server_id: str) -> Response:
+        lease_id = bytes(await request.body.read_all(LEASE_BYTES_MAX)).decode("latin-1")
+        if not lease_id:
+            raise Refused("NoLease", f"the {verb} request has no lease id")
+        if verb == "thaw":
+            return _json(200, {"stayed_frozen": await self._freezer.thaw(server_id, lease_id)})
+        await self._freezer.freeze(server_id, lease_id)
+        return _json(200, {})
 
     async def _line(self, request: Request, name: str) -> Response:
         """A console that is open."""

@@ -24,6 +24,13 @@ KIB_PER_MIB = 1024
 UEFI = "uefi"
 VARIABLES = ".nvram"  # ends the name of a file with what a machine's UEFI remembers
 AGENT = "org.qemu.guest_agent.0"  # where QEMU's guest agent listens, by its own convention
+# Nova's SMBIOS values. cloud-init disables itself unless the product name identifies a cloud.
+SMBIOS_SYSTEM = {
+    "manufacturer": "OpenStack Foundation",
+    "product": "OpenStack Nova",
+    "version": "Ringstack",
+    "family": "Virtual Machine",
+}
 
 
 class Firmware(NamedTuple):
@@ -84,8 +91,10 @@ def domain_xml(domain: Domain, around: Surroundings) -> str:
     _text(root, "uuid", domain.server_id)
     _text(root, "memory", str(domain.memory_mb * KIB_PER_MIB), unit="KiB")
     _text(root, "vcpu", str(domain.vcpus))
+    root.append(_sysinfo(domain.server_id))
     system = etree.SubElement(root, "os")
     _text(system, "type", "hvm", arch="x86_64", machine=machine_of(domain, around))
+    etree.SubElement(system, "smbios", mode="sysinfo")
     if domain.firmware == UEFI:
         _text(system, "loader", around.uefi.code, readonly="yes", type="pflash")
         path = variables_path(around.directory, domain.server_id)
@@ -94,7 +103,7 @@ def domain_xml(domain: Domain, around: Surroundings) -> str:
     etree.SubElement(features, "acpi")
     etree.SubElement(features, "apic")
     _processor(root, around.kind)
-    etree.SubElement(root, "clock", offset="utc")
+    etree.SubElement(root, "clock", offset="localtime" if domain.local_time else "utc")
     for name, action in (
         ("on_poweroff", "destroy"),
         ("on_reboot", "restart"),
@@ -114,6 +123,14 @@ def _text(parent: etree._Element, name: str, text: str, **attributes: str) -> No
     etree.SubElement(parent, name, attributes).text = text
 
 
+def _sysinfo(server_id: str) -> etree._Element:
+    sysinfo = etree.Element("sysinfo", type="smbios")
+    system = etree.SubElement(sysinfo, "system")
+    for name, text in {**SMBIOS_SYSTEM, "serial": server_id, "uuid": server_id}.items():
+        etree.SubElement(system, "entry", name=name).text = text
+    return sysinfo
+
+
 def _processor(root: etree._Element, kind: str) -> None:
     if kind == "kvm":
         etree.SubElement(root, "cpu", mode="host-passthrough", check="none", migratable="on")
@@ -130,7 +147,8 @@ def _devices(devices: etree._Element, domain: Domain, around: Surroundings) -> N
     ):  # which has no room for what is plugged in later without them
         for at, model in enumerate(("pcie-root", *("pcie-root-port",) * PORTS)):
             etree.SubElement(devices, "controller", type="pci", model=model, index=str(at))
-    if any(disk.bus == "scsi" for disk in domain.disks):  # what guests have a driver for
+    scsi_drive = domain.config_drive and domain.config_drive_bus == "scsi"
+    if scsi_drive or any(disk.bus == "scsi" for disk in domain.disks):
         etree.SubElement(devices, "controller", type="scsi", model="virtio-scsi")
     for disk in domain.disks:
         devices.append(disk_element(disk))
@@ -175,13 +193,13 @@ def disk_element(disk: Disk) -> etree._Element:
     else:
         etree.SubElement(source, "host", name=disk.host, port=str(disk.port))
     etree.SubElement(source, "reconnect", delay=str(RECONNECT_S))
-    bus = "sata" if disk.kind == "cdrom" else disk.bus
+    bus = "sata" if (disk.kind, disk.bus) == ("cdrom", "virtio") else disk.bus
     etree.SubElement(element, "target", dev=disk.device, bus=bus)
     if disk.boot_index >= 0:
         etree.SubElement(element, "boot", order=str(disk.boot_index + 1))
     if disk.read_only or disk.kind == "cdrom":
         etree.SubElement(element, "readonly")
-    _text(element, "serial", disk.volume_id[:20])
+    _text(element, "serial", disk.volume_id)  # Guests see 20 characters, or all on SCSI.
     etree.SubElement(element, "alias", name=ALIAS + disk.attachment_id)
     return element
 
@@ -199,12 +217,20 @@ def interface_element(interface: Interface) -> etree._Element:
 
 
 def _config_drive(domain: Domain, around: Surroundings) -> etree._Element:
-    element = etree.Element("disk", type="file", device="disk")
+    """Return the config drive as a CD-ROM, so that it takes no disk name in the guest."""
+    element = etree.Element("disk", type="file", device="cdrom")
     etree.SubElement(element, "driver", name="qemu", type="raw")
     etree.SubElement(element, "source", file=config_drive_path(around.directory, domain.server_id))
-    usual = all(disk.bus == "virtio" for disk in domain.disks if disk.boot_index == 0)
-    dev, bus = ("vdz", "virtio") if usual else ("sdz", "usb")  # which any guest has a driver for
-    etree.SubElement(element, "target", dev=dev, bus=bus)
+    bus, used = domain.config_drive_bus, {disk.device for disk in domain.disks}
+    if bus == "ide" and ("hdd" in used or machine_of(domain, around) == "q35"):
+        bus = "sata"
+    # libvirt derives the slot from the name; hdd and sdf are the last of the first controller.
+    name = {"ide": "hdd", "sata": "sdf"}.get(bus, "sdz")
+    etree.SubElement(element, "target", dev="sdz" if name in used else name, bus=bus)
+    if bus == "scsi":  # Disks use target 0.
+        etree.SubElement(
+            element, "address", type="drive", controller="0", bus="0", target="1", unit="0"
+        )
     etree.SubElement(element, "readonly")
     return element
 
@@ -252,6 +278,10 @@ def with_disk(xml: str, disk: Disk) -> str:
     devices = root.find("devices")
     if devices is None:
         raise Corrupt("BadXml", "the hypervisor's description has no devices")
+    # A disk may need the config drive's slot. The next start defines the drive in another one.
+    for target in devices.findall("disk[@type='file']/target"):
+        if target.get("dev") == disk.device:
+            devices.remove(target.getparent())
     devices.append(disk_element(disk))
     return text_of(root)
 

@@ -45,11 +45,13 @@ from computed.agent.domain_xml import (
 from computed.agent.libvirtd import old_logs
 from computed.port import (
     CRASHED,
+    FREEZE_TIMEOUT_S,
     PAUSED,
     RUNNING,
     SERIAL,
     STOPPED,
     SUSPENDED,
+    THAW_TIMEOUT_S,
     Capacity,
     Disk,
     Domain,
@@ -208,7 +210,9 @@ class LibvirtHypervisor:
         directory = self._around.directory
         if domain.config_drive:
             path = config_drive_path(directory, domain.server_id)
-            await self._run(lambda: write_config_drive(Path(path), domain.config_drive))
+            copies = domain.config_drive_copies.items()
+            files = domain.config_drive | {copy: domain.config_drive[name] for copy, name in copies}
+            await self._run(lambda: write_config_drive(Path(path), files))
         xml = domain_xml(domain, self._around)
 
         def work() -> None:
@@ -450,6 +454,28 @@ class LibvirtHypervisor:
             domain.setUserPassword(user, password, 0)
 
         await self._run(work, self._lasting)
+
+    async def freeze(self, server_id: str) -> int:
+        """Freeze the guest's file systems and return their number."""
+
+        def work() -> int:
+            domain = self._domain(server_id)
+            domain.agentSetResponseTimeout(FREEZE_TIMEOUT_S)
+            return int(domain.fsFreeze())
+
+        return await self._run(work, self._lasting)
+
+    async def thaw(self, server_id: str) -> int:
+        """Thaw the guest's file systems and return how many were frozen."""
+
+        def work() -> int:
+            domain = self._domain(server_id)
+            if self._power(domain) in {STOPPED, CRASHED}:
+                return 0
+            domain.agentSetResponseTimeout(THAW_TIMEOUT_S)
+            return int(domain.fsThaw())
+
+        return await self._run(work, self._lasting)
 
     async def diagnostics(self, server_id: str) -> dict[str, object]:
         """Counters, in the form of microversion 2.48."""

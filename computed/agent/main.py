@@ -16,6 +16,7 @@ from computed.agent import acceleration
 from computed.agent.api import LinkedApi
 from computed.agent.asked import Asked, listen
 from computed.agent.domain_xml import Surroundings
+from computed.agent.freezer import Freezer
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
 from computed.agent.loop import Agent, Orders
@@ -70,7 +71,9 @@ async def serve(data: Path) -> None:
     hypervisor = LibvirtHypervisor(env, libvirtd.uri, around, capacity_of(place, kind))
     link = ServiceLink.to_api(env, installation)
     api = LinkedApi(link, place.host, installation)
-    asked = await listen(env, installation, [place.host], Asked(env, lambda _: hypervisor))
+    freezer = Freezer(lambda _: hypervisor, place.machines)
+    freezer.recover()
+    asked = await listen(env, installation, [place.host], Asked(env, lambda _: hypervisor, freezer))
     boots_max = None if kind == "kvm" else os.cpu_count()
     memory = Memory(place.machines, api)
     orders = Orders(place.orders)
@@ -95,6 +98,7 @@ async def serve(data: Path) -> None:
         task.cancel()
     await asyncio.gather(*running, return_exceptions=True)
     asked.close()
+    await freezer.close()
     link.close()
     hypervisor.close()
 

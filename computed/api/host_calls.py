@@ -126,10 +126,16 @@ class HostCalls:
             disks = await servers.disks_of(db, row["id"])
             nics = await servers.nics_of(db, row["id"])
             addresses = await parts.addresses_of(db, self._service, nics)
+            # Clients can change the groups of a port through the Networking API.
+            groups = await self._service.networks.groups_of(
+                db, self._service.context(), list(addresses)
+            )
+        row["security_groups"] = sorted(set[str]().union(*groups.values()))
         segments = [
             call.variables[f"s{at}"] for at in range(METADATA_DEEP) if f"s{at}" in call.variables
         ]
-        found = metadata.answer("/".join(segments), Facts(row, disks, nics, addresses))
+        seed = self._service.env.random_bytes(metadata.SEED_BYTES)
+        found = metadata.answer("/".join(segments), Facts(row, disks, nics, addresses), seed)
         if found is None:
             raise Fault(404, "There is nothing at that path.")
         kind = "application/json" if segments and segments[-1].endswith(".json") else "text/plain"

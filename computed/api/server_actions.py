@@ -14,8 +14,8 @@ from computed.api.servers import begin_delete, plain
 from computed.api.shape import any_address, empty, name, whole
 from computed.api.shape import metadata as metadata_shape
 from computed.fault import not_built, said
-from computed.jobs import change, images, move, power
-from computed.jobs.parts import ports_of
+from computed.jobs import change, images, move, power, quiesce
+from computed.jobs.parts import ports_of, rename_ports
 from computed.port import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.servers import Doing
 from computed.service import Service
@@ -199,11 +199,13 @@ class ServerActions:
         """Boot from another image."""
         given = call.body["rescue"] or {}
         async with self._database.write() as db:
-            await self._rescue(db, call, given)
+            row = await self._rescue(db, call, given)
+            password = given.get("adminPass") or making.password(self._service)
+            await servers.set_drive_secrets(db, self._service, row, rescue_pass=password)
         self._service.wake()
-        return {"adminPass": given.get("adminPass") or making.password(self._service)}
+        return {"adminPass": password}
 
-    async def _rescue(self, db: Connection, call: Call, given: Row) -> None:
+    async def _rescue(self, db: Connection, call: Call, given: Row) -> Row:
         row = await self._row(db, call)
         disks = await servers.disks_of(db, row["id"])
         servers.check(row, "rescue")
@@ -230,6 +232,7 @@ class ServerActions:
         await rows.insert(db, servers.DISKS, disk)
         doing = Doing("rescue", "server.rescue", "rescuing")
         await servers.begin(db, self._service, call, row, doing, disk_id=disk["id"])
+        return row
 
     async def unrescue(self, call: Call) -> None:
         """Boot from its own disk again."""
@@ -278,11 +281,14 @@ class ServerActions:
             work = "server.rebuild" if own else "server.reimage"
             doing = Doing("rebuild", work, "rebuilding")
             await servers.begin(db, self._service, call, row, doing, columns, **asked)
+            await rename_ports(db, self._service, row, columns.get("hostname"))
+            password = given.get("adminPass") or making.password(self._service)
+            await servers.set_drive_secrets(db, self._service, row, admin_pass=password)
             row = await servers.get(db, row["id"])
             shown = await view(db, self._service, call, row)
         self._service.wake()
         shown = as_rebuilt(version, row, shown)
-        shown["adminPass"] = given.get("adminPass") or making.password(self._service)
+        shown["adminPass"] = password
         return Answer({"server": shown}, headers=(("Location", shown["links"][0]["href"]),))
 
     async def _reimaged(self, db: Connection, call: Call, row: Row, image_id: str) -> bool:
@@ -345,7 +351,8 @@ class ServerActions:
             await quotas.check_items(db, row["project_id"], "metadata_items", len(metadata))
             metadata_shape(metadata, "metadata")
             servers.check(row, "createImage")
-            work, asked = "server.image", Row()
+            quiesce.check_possible(row)
+            work, asked = "server.image", Row(quiesce=quiesce.applies_to(row))
             if not row["image_id"]:
                 call.allow(f"{API}servers:create_image:allow_volume_backed", of=about(row))
                 work = "server.volumes_image"
@@ -382,6 +389,7 @@ class ServerActions:
             servers.check(row, "createImage")
             if not row["image_id"]:
                 raise bad_request("Backup is not supported for volume-backed instances.")
+            quiesce.check_possible(row)
             image_id = await making.queued_image(
                 db, self._service, call, row, given["name"], notes, kind="backup"
             )
@@ -395,7 +403,8 @@ class ServerActions:
                 "created_us": self._service.now_us(),
             }
             await rows.insert(db, servers.BACKUPS, made)
-            await servers.begin(db, self._service, call, row, doing, image_id=image_id, backup=kept)
+            parameters = Row(image_id=image_id, backup=kept, quiesce=quiesce.applies_to(row))
+            await servers.begin(db, self._service, call, row, doing, **parameters)
         self._service.wake()
         if call.microversion >= (2, 45):
             return Answer({"image_id": image_id}, 202)

@@ -34,7 +34,8 @@ from core.api.shape import (
 
 USER_DATA_CHARS = 65535
 HOSTNAME = text(1, 63, pattern=r"[a-zA-Z0-9]([a-zA-Z0-9-]*[a-zA-Z0-9])?")
-FULL_HOSTNAME = text(1, 255, pattern=r"[a-zA-Z0-9]([a-zA-Z0-9.-]*[a-zA-Z0-9])?")
+DNS_LABEL = r"[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?"
+FULL_HOSTNAME = text(1, 255, pattern=rf"{DNS_LABEL}(\.{DNS_LABEL})*")
 DISK_CONFIG = choice("AUTO", "MANUAL")
 MAPPING = Shape(
     {

@@ -125,6 +125,7 @@ async def end(db: Connection, service: Service, row: Row, action_id: str) -> Non
         user_data=None,
         files={},
         password=None,
+        drive_secrets=None,
     )
 
 

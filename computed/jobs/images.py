@@ -9,7 +9,7 @@ import msgspec
 import sqlalchemy as sa
 
 from computed import servers
-from computed.jobs import parts
+from computed.jobs import parts, quiesce
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended
 from computed.service import Service
 from core import rows
@@ -28,22 +28,25 @@ async def image_of(job: ServerJob, image_id: str) -> None:
     if root is None or root["volume_id"] is None:
         raise Refused("NoDisk", "the server has no disk to make an image of")
     owner = parts.owner_of(service, await job.server(), root)
-    if "snapshot_id" not in job.asked:
-        async with job.writing() as db:
-            made = await service.volumes.snapshot_create(
-                db, owner, root["volume_id"], SNAPSHOT_NAME + image_id
-            )
-            await job.remember(db, snapshot_id=made.id)
-    snapshot_id = job.asked["snapshot_id"]
+
+    async def take() -> None:
+        if "snapshot_id" not in job.asked:
+            async with job.writing() as db:
+                snapshot = await service.volumes.snapshot_create(
+                    db, owner, root["volume_id"], SNAPSHOT_NAME + image_id
+                )
+                await job.remember(db, snapshot_id=snapshot.id)
+        await ready(job, owner, [job.asked["snapshot_id"]])
+
     if not job.asked.get("filled"):
-        await ready(job, owner, [snapshot_id])
+        await quiesce.take_snapshots(job, take, started="snapshot_id" in job.asked)
         async with job.writing() as db:
-            made = await service.volumes.snapshot(db, owner, snapshot_id)
-            await service.images.fill(db, image_id, made.location)
+            snapshot = await service.volumes.snapshot(db, owner, job.asked["snapshot_id"])
+            await service.images.fill(db, image_id, snapshot.location)
             await job.remember(db, filled=True)
     await _active(job, image_id)
     async with job.writing() as db:
-        await service.volumes.snapshot_delete(db, owner, snapshot_id)
+        await service.volumes.snapshot_delete(db, owner, job.asked["snapshot_id"])
 
 
 async def ready(job: ServerJob, owner: RequestContext, snapshot_ids: Sequence[str]) -> None:
@@ -129,9 +132,11 @@ async def of_volumes(
         if disk["hidden"] or disk["volume_id"] is None or disk["source"] in parts.PASSING:
             continue
         title = f"snapshot for {name[:200]}"
-        made = await service.volumes.snapshot_create(db, context, disk["volume_id"], title)
-        snapshot_ids.append(made.id)
-        mapping.append(mapping_of(disk, made.id))
+        snapshot = await service.volumes.snapshot_create(
+            db, context, disk["volume_id"], title, deferred=quiesce.applies_to(row)
+        )
+        snapshot_ids.append(snapshot.id)
+        mapping.append(mapping_of(disk, snapshot.id))
     properties = {
         "block_device_mapping": msgspec.json.encode(mapping).decode(),
         "bdm_v2": "True",
@@ -144,7 +149,15 @@ async def create_of_volumes(service: Service, work: Row) -> Finish:
     """The snapshots that an image names are there: it is done."""
     job = ServerJob(service, work)
     await job.change(task_state="image_pending_upload")
-    await ready(job, service.context(), job.asked["snapshot_ids"])
+
+    async def take() -> None:
+        if job.asked.get("quiesce"):  # The request deferred the snapshots until the freeze.
+            async with job.writing() as db:
+                await service.volumes.snapshots_start(db, job.asked["snapshot_ids"])
+                await job.remember(db, started=True)
+        await ready(job, service.context(), job.asked["snapshot_ids"])
+
+    await quiesce.take_snapshots(job, take, started=job.asked.get("started", False))
 
     async def finish(db: Connection) -> None:
         row = await rows.by_id(db, servers.TABLE, job.server_id)

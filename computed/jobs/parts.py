@@ -10,8 +10,9 @@ from contextlib import suppress
 
 import sqlalchemy as sa
 
+from blockd.filesystems import Filesystem
 from blockd.volume_api import Volume, VolumeRequest
-from computed import guest, hosts, making, servers
+from computed import guest, hosts, local_disks, making, servers
 from computed.jobs.server_job import ServerJob, busy
 from computed.service import Service
 from core import rows
@@ -46,6 +47,7 @@ def volume_request_of(disk: Row) -> VolumeRequest:
         disk["source_id"] if source in {"image", "rescue"} else "",
         disk["source_id"] if source == "snapshot" else "",
         disk["volume_type"] or "",
+        Filesystem(**disk["filesystem"]) if disk["filesystem"] else None,
     )
 
 
@@ -125,8 +127,9 @@ async def follow_volume(db: Connection, service: Service, server_id: str, asked:
 
 async def fit_disks(job: ServerJob, flavor: Row) -> None:
     """A server has the disks that its new flavor promises, as large as it says; its machine is off. None becomes smaller, or goes."""
-    disks = await job.disks()
-    bus = guest.disk_bus((await job.server())["image"].get("properties", {}))
+    await _replace_small_swap(job, flavor)
+    disks, properties = await job.disks(), (await job.server())["image"].get("properties", {})
+    bus = guest.disk_bus(properties)
     promised = {disk["source_id"]: disk for disk in making.own_disks(job.service, flavor, bus)}
     for disk in disks:
         if not disk["hidden"]:
@@ -143,12 +146,30 @@ async def fit_disks(job: ServerJob, flavor: Row) -> None:
             if (await volume_made(job, disk["volume_id"])).size_gb < size_gb:
                 raise Refused("NotExtended", f"volume {disk['volume_id']} could not be enlarged")
     taken = {disk["device"] for disk in disks}
+    local_disks.assign_labels([*disks, *promised.values()], properties)
     async with job.writing() as db:
         for disk in promised.values():
             disk |= {"server_id": job.server_id, "device": making.free_device(taken, bus)}
             disk["position"] = len(taken)
             taken.add(disk["device"])
             await rows.insert(db, servers.DISKS, disk)
+
+
+async def _replace_small_swap(job: ServerJob, flavor: Row) -> None:
+    """Replace the flavor's swap disk if the new flavor has more: a swap header fixes the size."""
+    for disk in await job.disks():
+        formatted = disk["source_id"] == "swap" and disk["filesystem"]
+        if not formatted or disk["filesystem"]["size_mb"] >= flavor["swap_mb"]:
+            continue
+        flavor_disks = making.own_disks(job.service, flavor, disk["bus"])
+        larger = next(filter(local_disks.is_swap, flavor_disks))
+        larger |= {name: disk[name] for name in ("server_id", "device", "position")}
+        if disk["attachment_id"]:
+            await job.service.volumes.close_export(disk["attachment_id"])
+        async with job.writing() as db:
+            server = await servers.get(db, job.server_id)
+            await give_back_disk(db, job.service, server, disk, with_volume=True)
+            await rows.insert(db, servers.DISKS, larger)
 
 
 async def make_disks(job: ServerJob, host: str, then: Then | None = None) -> None:
@@ -284,7 +305,19 @@ async def give_back_disk(
 
 def binding_of(server: Row) -> Binding:
     """What has the ports of a server. Pure."""
-    return Binding(server["id"], f"compute:{server['availability_zone']}", server["host"] or "")
+    owner = f"compute:{server['availability_zone']}"
+    return Binding(server["id"], owner, server["host"] or "", server["hostname"].lower())
+
+
+async def rename_ports(db: Connection, service: Service, server: Row, hostname: str | None) -> None:
+    """Publish a server's new host name in DNS. `server` is the row from before the change."""
+    if hostname is None:
+        return
+    for nic in await servers.nics_of(db, server["id"]):
+        if nic["port_id"]:
+            await service.networks.rename_port(
+                db, nic["port_id"], binding_of(server), hostname.lower()
+            )
 
 
 def shown_addresses(port: Port) -> list[Row]:

@@ -51,6 +51,7 @@ server = sa.Table(
     sa.Column("key_data", sa.Text),
     sa.Column("user_data", sa.Text),
     flag_column("config_drive"),
+    object_column("drive_secrets", nullable=True),  # see `servers.set_drive_secrets`
     object_column("files"),
     text_column("availability_zone", NAME_CHARS),
     text_column("pinned_zone", NAME_CHARS, nullable=True),
@@ -101,6 +102,7 @@ disk = sa.Table(
     flag_column("hidden"),  # the server's own disk, no tenant's volume
     flag_column("plugged"),
     object_column("connection", nullable=True),
+    object_column("filesystem", nullable=True),  # of a local disk; see `computed.local_disks`
     number_column("position"),
     time_column("created_us"),
 )

@@ -205,3 +205,11 @@ class Agents:
         """See the port."""
         del user, password
         raise Unavailable("NoAgent", f"{host} tells nothing of {server_id}")
+
+    async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
+        """Raise Unavailable: simulated guests have no guest agent."""
+        raise Unavailable("NoAgent", f"{host} cannot freeze {server_id} for lease {lease_id}")
+
+    async def thaw(self, host: str, server_id: str, lease_id: str) -> bool:
+        """Raise Unavailable: simulated guests have no guest agent."""
+        raise Unavailable("NoAgent", f"{host} cannot thaw {server_id} for lease {lease_id}")

@@ -9,6 +9,7 @@ import uuid
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
+from typing import Any
 
 import pytest
 from msgspec.structs import replace
@@ -342,6 +343,29 @@ def test_passwords_need_an_agent_in_the_guest(on_hypervisor: Callable[[Body], No
         await hypervisor.start(SERVER)
         with pytest.raises(Unavailable):
             await hypervisor.set_password(SERVER, "root", "secret")
+        for verb in (hypervisor.freeze, hypervisor.thaw):
+            with pytest.raises(Unavailable):
+                await verb(SERVER)
+        await hypervisor.stop(SERVER)
+        assert await hypervisor.thaw(SERVER) == 0
+
+    on_hypervisor(work)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("machine", "bus"), [("pc", "ide"), ("pc", "usb"), ("q35", "sata"), ("q35", "scsi")]
+)
+def test_a_machine_starts_with_a_config_drive_on_each_bus(
+    on_hypervisor: Callable[[Body], None], machine: str, bus: str
+) -> None:
+    async def work(hypervisor: Hypervisor, _: Path) -> None:
+        drive: dict[str, Any] = {"config_drive": {"a": "YQ=="}, "config_drive_copies": {"b": "a"}}
+        await hypervisor.define(
+            Domain(SERVER, "instance-1", 64, 1, machine=machine, config_drive_bus=bus, **drive)
+        )
+        await hypervisor.start(SERVER)
+        assert (await seen(hypervisor)).power == RUNNING
 
     on_hypervisor(work)
 

@@ -154,6 +154,9 @@ def test_questions_to_hosts_go_over_links(tmp_path: Path) -> None:
                 assert (await agents.screenshot(host, SERVER)).startswith(b"P6")
                 await agents.set_password(host, SERVER, "root", f"s3cret of {host}: ü\n")
                 assert fake.machines[SERVER].passwords == {"root": f"s3cret of {host}: ü\n"}
+                await agents.freeze(host, SERVER, "lease")
+                assert fake.machines[SERVER].frozen
+                assert await agents.thaw(host, SERVER, "lease")
                 with pytest.raises(NotFound):
                     await agents.log(host, "another")
                 async with agents.console(host, SERVER, SCREEN) as line:

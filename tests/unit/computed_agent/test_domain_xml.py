@@ -8,6 +8,7 @@ from hypothesis import strategies as st
 from lxml import etree
 from msgspec.structs import replace
 
+from computed import guest
 from computed.agent import growth
 from computed.agent.config_drive import decoded
 from computed.agent.domain_xml import (
@@ -76,14 +77,48 @@ def test_a_q35_has_room_for_what_is_plugged_in_later() -> None:
     assert not etree.fromstring(domain_xml(replace(machine, machine="pc"), AROUND)).findall(ports)
 
 
-@pytest.mark.parametrize(("bus", "device"), [("virtio", "vda"), ("sata", "sda"), ("ide", "hda")])
-def test_a_guest_without_virtio_can_read_its_config_drive(bus: str, device: str) -> None:
-    """Any has a driver for USB."""
-    disk = Disk("v", "a", device, "x", "/s", boot_index=0, bus=bus)
-    xml = domain_xml(Domain(SERVER, "i", 64, 1, (disk,), config_drive={"a": ""}), AROUND)
-    drive = etree.fromstring(xml).find("devices/disk[@type='file']/target")
+@pytest.mark.parametrize(
+    ("properties", "devices", "target"),
+    [
+        ({}, ["vda"], ("hdd", "ide")),
+        ({"hw_disk_bus": "ide"}, ["hda", "hdb", "hdc", "hdd"], ("sdf", "sata")),
+        ({"hw_machine_type": "q35"}, ["vda"], ("sdz", "scsi")),
+        ({"hw_machine_type": "q35", "os_type": "windows"}, ["vda"], ("sdf", "sata")),
+        ({"hw_machine_type": "q35", "hw_disk_bus": "sata"}, ["sda", "sdf"], ("sdz", "sata")),
+        ({"hw_cdrom_bus": "usb"}, ["vda"], ("sdz", "usb")),
+    ],
+)
+def test_the_config_drive_is_a_cdrom_in_a_free_slot(
+    properties: dict[str, str], devices: list[str], target: tuple[str, str]
+) -> None:
+    disks = tuple(Disk("v", name, name, "x", "/s") for name in devices)
+    domain = Domain(SERVER, "i", 64, 1, disks, config_drive={"a": ""})
+    bus, machine = guest.cdrom_bus(properties), guest.machine(properties)
+    xml = domain_xml(replace(domain, config_drive_bus=bus, machine=machine), AROUND)
+    drive = etree.fromstring(xml).find("devices/disk[@type='file'][@device='cdrom']/target")
     assert drive is not None
-    assert drive.get("bus") == ("virtio" if bus == "virtio" else "usb")
+    assert (drive.get("dev"), drive.get("bus")) == target
+    assert ("virtio-scsi" in xml) == (bus == "scsi")
+    changed = with_disk(xml, Disk("v", "new", target[0], "x", "/s"))
+    assert changed.count(f'dev="{target[0]}"') == 1
+
+
+def test_smbios_identifies_the_cloud_and_the_server() -> None:
+    root = etree.fromstring(domain_xml(Domain(SERVER, "i", 64, 1), AROUND))
+    entries = {entry.get("name"): entry.text for entry in root.iterfind("sysinfo/system/entry")}
+    assert root.find("os/smbios[@mode='sysinfo']") is not None
+    assert entries["product"] == "OpenStack Nova"
+    assert entries["serial"] == entries["uuid"] == SERVER
+
+
+def test_the_serial_is_the_whole_volume_id() -> None:
+    assert disk_element(Disk(SERVER, "a", "sda", "x", "/s")).findtext("serial") == SERVER
+
+
+@pytest.mark.parametrize(("local_time", "offset"), [(False, "utc"), (True, "localtime")])
+def test_clock_offset(local_time: bool, offset: str) -> None:
+    xml = domain_xml(Domain(SERVER, "i", 64, 1, local_time=local_time), AROUND)
+    assert f'<clock offset="{offset}"/>' in xml
 
 
 def test_devices_are_found_by_who_they_are() -> None:

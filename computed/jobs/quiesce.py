@@ -1,0 +1,78 @@
+"""Quiescing of a running guest while the snapshots for an image are taken.
+
+As in Nova, the image property `hw_qemu_guest_agent` enables quiescing, and `os_require_quiesce`
+makes it mandatory. The host guarantees the thaw; see `computed.agent.freezer`.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+
+from computed import guest, states
+from computed.jobs.server_job import ServerJob
+from core.api.fault import bad_request
+from core.errors import Refused, RingstackError
+from core.rows import Row
+
+log = logging.getLogger("ringstack.compute")
+
+
+def applies_to(server: Row) -> bool:
+    """Return True if the server is running and its image declares a guest agent."""
+    return server["vm_state"] == states.ACTIVE and guest.has_agent(server)
+
+
+def check_possible(server: Row) -> None:
+    """Raise Fault 400 if a running server requires quiescing but has no guest agent channel."""
+    running = server["vm_state"] == states.ACTIVE
+    if running and guest.requires_quiesce(server) and not guest.has_agent(server):
+        raise bad_request(
+            f"Cannot quiesce instance {server['id']}: its image sets os_require_quiesce, but the"
+            " QEMU guest agent is not enabled (hw_qemu_guest_agent). Stop the server first."
+        )
+
+
+async def take_snapshots(
+    job: ServerJob, take: Callable[[], Awaitable[None]], *, started: bool
+) -> None:
+    """Run `take`, which starts the snapshots and waits for them, while the guest is frozen.
+
+    `started` means that an earlier attempt at this job started the snapshots. Only that attempt's
+    freeze counts then, because a new one would be too late.
+
+    Raises Refused if the image requires quiescing and the guest was not frozen throughout.
+    """
+    if not job.asked.get("quiesce"):
+        await take()
+        return
+    server, lease_id = await job.server(), job.work["id"]
+    if not started:
+        try:
+            await job.service.daemons.freeze(server["host"], job.server_id, lease_id)
+        except RingstackError as error:
+            _not_quiesced(server, error.message)
+    try:
+        await take()
+    finally:
+        problem = await _thaw(job, server["host"], lease_id)
+    if problem:
+        _not_quiesced(server, problem)
+    async with job.writing() as db:
+        await job.remember(db, quiesce=False)
+
+
+async def _thaw(job: ServerJob, host: str, lease_id: str) -> str:
+    """Thaw the guest. Return why the snapshots may be inconsistent, or an empty string."""
+    try:
+        stayed_frozen = await job.service.daemons.thaw(host, job.server_id, lease_id)
+    except RingstackError as error:
+        return error.message
+    return "" if stayed_frozen else "the file systems were not frozen for the whole snapshot"
+
+
+def _not_quiesced(server: Row, reason: str) -> None:
+    if guest.requires_quiesce(server):
+        message = f"could not quiesce the guest, which os_require_quiesce demands: {reason}"
+        raise Refused("NotQuiesced", message)
+    log.warning("the snapshot of server %s is only crash-consistent: %s", server["id"], reason)

@@ -1,0 +1,15 @@
+"""File systems of ephemeral and swap disks, and the secrets on config drives."""
+
+from __future__ import annotations
+
+import sqlalchemy as sa
+from alembic import op
+
+revision = "0007"
+down_revision = "0006"
+
+
+def upgrade() -> None:
+    """Add both columns. Existing rows get NULL, so their disks are never formatted."""
+    op.add_column("compute_disk", sa.Column("filesystem", sa.JSON(), nullable=True))
+    op.add_column("compute_server", sa.Column("drive_secrets", sa.JSON(), nullable=True))

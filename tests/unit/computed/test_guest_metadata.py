@@ -1,0 +1,140 @@
+"""The metadata service and the config drive serve the same trees as Nova."""
+
+from __future__ import annotations
+
+import base64
+import json
+from typing import Any
+
+import pytest
+
+from computed import servers
+from computed.port import Domain
+from core import rows
+from tests.compute_site import IMAGE, NETWORK, ComputeSite
+
+USER_DATA = b"#cloud-config\n" + b"# padding\n" * 1000
+
+
+def get(site: ComputeSite, server_id: str, path: str) -> Any:
+    """Return the metadata service's reply to a guest."""
+    port = next(port for port in site.networks.ports.values() if port.device_id == server_id)
+    url = f"/metadata/{port.id}/{path}".rstrip("/")
+    return site.call("GET", url, who="service", prefix="/compute")
+
+
+def domain_of(site: ComputeSite, server_id: str) -> Domain:
+    fake = next(fake for fake in site.fakes.values() if server_id in fake.machines)
+    return fake.machines[server_id].domain
+
+
+def drive_of(site: ComputeSite, server_id: str) -> dict[str, bytes]:
+    domain = domain_of(site, server_id)
+    files = {path: base64.b64decode(text) for path, text in domain.config_drive.items()}
+    return files | {copy: files[path] for copy, path in domain.config_drive_copies.items()}
+
+
+@pytest.fixture(scope="module")
+def server(shared: ComputeSite) -> str:
+    """A server with local disks, a tagged volume, a tagged interface and a config drive."""
+    flavor = {"name": "e", "id": "e", "ram": 64, "vcpus": 1, "disk": 1, "swap": 64}
+    shared.admin("POST", "/flavors", {"flavor": flavor | {"OS-FLV-EXT-DATA:ephemeral": 1}})
+    volume = {"source_type": "blank", "destination_type": "volume", "volume_size": 1, "tag": "db"}
+    booted = shared.boot(
+        flavorRef="e",
+        config_drive=True,
+        adminPass="first",
+        user_data=base64.b64encode(USER_DATA).decode(),
+        networks=[{"uuid": NETWORK, "tag": "front"}],
+        block_device_mapping_v2=[volume],
+    )
+    assert booted["status"] == "ACTIVE", booted
+    return str(booted["id"])
+
+
+@pytest.mark.parametrize(
+    ("version", "files", "fields"),
+    [
+        ("2012-08-10", "", ""),
+        ("2013-04-04", "password", "random_seed"),
+        ("2013-10-17", "password vendor_data.json", "random_seed"),
+        ("2015-10-15", "password vendor_data.json network_data.json", "random_seed project_id"),
+        (
+            "latest",
+            "password vendor_data.json network_data.json vendor_data2.json",
+            "random_seed project_id devices dedicated_cpus",
+        ),
+    ],
+)
+def test_each_openstack_version_has_its_files_and_fields(
+    shared: ComputeSite, server: str, version: str, files: str, fields: str
+) -> None:
+    expected = {"meta_data.json", "user_data", *files.split()}
+    assert set(get(shared, server, f"openstack/{version}").raw.decode().split()) == expected
+    for name in expected:
+        assert get(shared, server, f"openstack/{version}/{name}").status == 200
+    always = {"uuid", "name", "hostname", "launch_index", "availability_zone"}
+    document = get(shared, server, f"openstack/{version}/meta_data.json").body
+    assert document.keys() == always | set(fields.split())
+    prefix = f"openstack/{version}/"
+    on_drive = [path for path in drive_of(shared, server) if path.startswith(prefix)]
+    assert {path.removeprefix(prefix) for path in on_drive} == expected - {"password"}
+
+
+def test_ec2_tree(shared: ComputeSite, server: str) -> None:
+    def text(path: str) -> str:
+        return str(get(shared, server, path).raw.decode())
+
+    mapping = "latest/meta-data/block-device-mapping"
+    assert {name: text(f"{mapping}/{name}") for name in text(mapping).split()} == {
+        "ami": "vda",
+        "root": "/dev/vda",
+        "ephemeral0": "/dev/vdb",
+        "swap": "/dev/vdc",
+        "ebs0": "/dev/vdd",
+    }
+    assert text("ec2/latest/meta-data/ami-id") == f"ami-{IMAGE[:8]}"
+    assert text("latest/meta-data/security-groups") == "default"
+    assert get(shared, server, "1.0/meta-data/instance-type").status == 404
+    assert text("2007-08-29/meta-data/instance-type") == "e"
+    for version in ("2009-04-04", "latest"):
+        tree = json.loads(drive_of(shared, server)[f"ec2/{version}/meta-data.json"])
+        assert (tree["security-groups"], tree["ami-launch-index"]) == (["default"], 0)
+        assert "public-keys" not in tree
+
+
+def test_tags_seed_and_vendor_data(shared: ComputeSite, server: str) -> None:
+    first, second = (get(shared, server, "openstack/latest/meta_data.json").body for _ in range(2))
+    disk, nic = first["devices"]
+    assert (disk["tags"], disk["serial"] in shared.volumes.held) == (["db"], True)
+    assert (nic["tags"], nic["vf_trusted"]) == (["front"], False)
+    assert len(base64.b64decode(first["random_seed"])) == 512
+    assert first["random_seed"] != second["random_seed"]
+    assert get(shared, server, "openstack/latest/vendor_data2.json").body == {"static": {}}
+
+
+def test_desired_state_holds_the_user_data_once(shared: ComputeSite, server: str) -> None:
+    assert list(drive_of(shared, server).values()).count(USER_DATA) > 10
+    sent = domain_of(shared, server).config_drive.values()
+    assert [base64.b64decode(text) for text in sent].count(USER_DATA) == 1
+
+
+def test_admin_password_is_on_the_config_drive_only(small: ComputeSite) -> None:
+    def on_drive() -> str:
+        document = drive_of(small, server_id)["openstack/latest/meta_data.json"]
+        return str(json.loads(document)["admin_pass"])
+
+    def stored(server_id: str) -> Any:
+        return small.volumes.do(lambda db: rows.by_id(db, servers.TABLE, server_id))
+
+    server_id = small.boot(config_drive=True, adminPass="first")["id"]
+    assert on_drive() == "first"
+    assert "admin_pass" not in get(small, server_id, "openstack/latest/meta_data.json").body
+    assert small.act(server_id, "rescue", {}).body["adminPass"] == on_drive() != "first"
+    small.act(server_id, "unrescue")
+    assert on_drive() == "first"
+    small.act(server_id, "rebuild", {"imageRef": IMAGE, "adminPass": "second"})
+    assert on_drive() == "second"
+    small.act(server_id, "forceDelete")
+    assert stored(server_id)["drive_secrets"] is None
+    assert stored(small.begin(adminPass="unused"))["drive_secrets"] is None

@@ -1,0 +1,117 @@
+"""Ephemeral and swap disks are formatted once, and CD-ROM mappings become CD-ROMs."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from blockd.filesystems import Filesystem, format_volume
+from cli.main import find_system_tools
+from computed import servers
+from core.errors import Refused
+from tests.compute_site import IMAGE, ComputeSite
+
+MIB = 1 << 20
+
+
+def add_flavor(site: ComputeSite, name: str, ephemeral_gb: int, swap_mb: int) -> None:
+    flavor = {"name": name, "id": name, "ram": 64, "vcpus": 1, "disk": 1, "swap": swap_mb}
+    site.admin("POST", "/flavors", {"flavor": flavor | {"OS-FLV-EXT-DATA:ephemeral": ephemeral_gb}})
+
+
+def local(guest_format: str, size: int) -> dict[str, Any]:
+    kind = {"source_type": "blank", "destination_type": "local"}
+    return {**kind, "guest_format": guest_format, "volume_size": size}
+
+
+def volume_ids(site: ComputeSite) -> dict[str, str]:
+    return {disk["device"]: disk["volume_id"] for disk in site.volumes.rows(servers.DISKS)}
+
+
+def head(site: ComputeSite, device: str) -> bytes:
+    view = site.run(site.volumes.engine.view(volume_ids(site)[device]))
+    return bytes(site.run(view.read(0, MIB)))
+
+
+def probe(site: ComputeSite, device: str) -> tuple[str, str]:
+    """Return the type and label that blkid finds on a disk."""
+    find_system_tools()
+    path = Path(site.directory, "probe")
+    path.write_bytes(head(site, device).ljust(2 * MIB, b"\0"))
+    command = ["blkid", "-p", "-o", "export", str(path)]
+    lines = subprocess.run(command, capture_output=True, text=True, check=True).stdout.split()
+    values = dict(line.split("=", 1) for line in lines)
+    # FAT's root directory lies beyond the first MiB, but its boot sector repeats the label.
+    return values["TYPE"], values.get("LABEL") or values.get("LABEL_FATBOOT", "")
+
+
+def swap_mb(site: ComputeSite, device: str) -> int:
+    last_page = int.from_bytes(head(site, device)[1028:1032], "little")
+    return (last_page + 1) * 4096 // MIB
+
+
+def test_flavor_disks_are_formatted_and_resize_keeps_ephemeral_data(small: ComputeSite) -> None:
+    add_flavor(small, "before", 1, 64)
+    add_flavor(small, "after", 2, 128)
+    server_id = small.boot(flavorRef="before")["id"]
+    assert (probe(small, "vdb"), probe(small, "vdc")) == (("ext4", "ephemeral0"), ("swap", ""))
+    assert swap_mb(small, "vdc") == 64
+    ephemeral = head(small, "vdb")
+    small.act(server_id, "resize", {"flavorRef": "after"})
+    assert small.status(server_id) == "VERIFY_RESIZE"
+    assert swap_mb(small, "vdc") == 128
+    assert head(small, "vdb") == ephemeral
+    assert len(small.volumes.held) == 3
+
+
+def test_mappings_choose_the_format_and_come_before_volumes(small: ComputeSite) -> None:
+    add_flavor(small, "e", 2, 64)
+    volume = {"source_type": "blank", "destination_type": "volume", "volume_size": 1}
+    cdrom = volume | {"device_type": "cdrom"}
+    mappings = [volume, cdrom, local("swap", 32), local("vfat", 1), local("ext2", 1)]
+    server_id = small.boot(flavorRef="e", block_device_mapping_v2=mappings)["id"]
+    assert probe(small, "vdb") == ("vfat", "ephemeral0")
+    assert probe(small, "vdc") == ("ext2", "ephemeral1")
+    assert swap_mb(small, "vdd") == 32
+    assert head(small, "vde") == bytes(MIB)
+    fake = next(fake for fake in small.fakes.values() if server_id in fake.machines)
+    drives = [disk for disk in fake.machines[server_id].disks.values() if disk.kind == "cdrom"]
+    assert [(disk.device, disk.bus) for disk in drives] == [("hda", "ide")]
+
+
+@pytest.mark.parametrize(
+    ("mappings", "message"),
+    [
+        ([local("btrfs", 1)], "guest_format btrfs"),
+        ([local("swap", 65)], "larger than"),
+        ([local("swap", 8), local("swap", 8)], "More than one swap"),
+        ([local("ext4", 1) | {"device_type": "floppy"}], "device_type floppy"),
+    ],
+)
+def test_unsupported_mappings_are_rejected(
+    shared: ComputeSite, mappings: list[dict[str, Any]], message: str
+) -> None:
+    add_flavor(shared, "e", 1, 64)
+    server = {"name": "a", "flavorRef": "e", "imageRef": IMAGE, "networks": "none"}
+    body = {"server": server | {"block_device_mapping_v2": mappings}}
+    reply = shared.call("POST", "/servers", body)
+    assert (reply.status, message in reply.body["badRequest"]["message"]) == (400, True)
+
+
+def test_a_repeated_job_does_not_format_a_volume_in_use(shared: ComputeSite) -> None:
+    engine = shared.volumes.engine
+
+    async def scenario() -> None:
+        await engine.create("used", 16 * MIB)
+        await format_volume(engine, "used", 16 * MIB, Filesystem("ext4"))
+        disk = await engine.attach("used", "a-guest")
+        await disk.write(1024, b"guest data")
+        await format_volume(engine, "used", 16 * MIB, Filesystem("ext4"))
+        assert await disk.read(1024, 10) == b"guest data"
+        with pytest.raises(Refused, match="mkswap failed"):
+            await format_volume(engine, "used", 4096, Filesystem("swap"))
+
+    shared.run(scenario())
