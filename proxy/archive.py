@@ -18,6 +18,7 @@ SECOND_US = 1_000_000
 EMPTY_MD5 = "d41d8cd98f00b204e9800998ecf8427e"
 RESTORED = "archive:restored"  # of an object that a deletion has brought back: which copy it was
 OWN_PREFIXES = ("lock:", "s3:upload-", RESTORED)  # what a copy of an object does not take along
+ARCHIVE_ROWS_MAX = 4  # The newest archived copies that one deletion examines.
 
 
 class Archive(NamedTuple):

@@ -19,6 +19,7 @@ from core.env import Env
 from core.errors import Conflict, NotFound, PreconditionFailed, Refused
 from proxy.archive import (
     ARCHIVE,
+    ARCHIVE_ROWS_MAX,
     DELETED_TYPE,
     EMPTY_MD5,
     HISTORY,
@@ -332,7 +333,7 @@ class ArchivingStore:
 
     async def _newest(self, where: ObjectName, archive: Archive) -> list[ObjectRow]:
         """The last of an object's archived versions, newest first."""
-        query = ListQuery(prefix=prefix_of(where.name), limit=4, reverse=True)
+        query = ListQuery(prefix=prefix_of(where.name), limit=ARCHIVE_ROWS_MAX, reverse=True)
         try:
             page = await self._store.list_objects(where.account, archive.container, query)
         except NotFound:

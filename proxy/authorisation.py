@@ -20,14 +20,16 @@ from proxy.access.condition import UNKNOWN
 from proxy.access.decision import Question, Verdict, decide, needs_object
 from proxy.access.public_block import block_of
 from proxy.accounts import Accounts
-from proxy.archive import ARCHIVE, STACK, archive_of, prefix_of
+from proxy.archive import ARCHIVE, ARCHIVE_ROWS_MAX, STACK, archive_of, prefix_of
 from proxy.directory import Place
 from proxy.identity import Identity
 from proxy.snapshot import Snapshot
 from proxy.store.port import Check, Store
-from proxy.store.record import UPLOADS, ObjectName, ObjectRecord
+from proxy.store.record import UPLOADS, ListQuery, ObjectName, ObjectRecord
 
 SECOND_US = 1_000_000
+# A trusted proxy does not report the client's TLS version. docs/https.md requires this minimum.
+PROXIED_TLS_VERSION = "1.2"
 Context = Mapping[str, Sequence[str]]
 
 # attributes of containers in which even their own people may not do everything
@@ -154,11 +156,18 @@ async def _archive_denial(
         return None
     if policy.ATTRIBUTE not in settings:
         return None
-    on_archive = question._replace(bucket=archive.container, key=prefix_of(question.key))
-    verdict = decide(await _told(on_archive, asker), settings)
-    if not verdict.final:
-        return None
-    return verdict._replace(reason=f"in the archive {archive.container}, {verdict.reason}")
+    on_archive = await _told(question._replace(bucket=archive.container), asker)
+    # The deletion removes the newest copy, and at most a few leftovers of failed writes above it.
+    query = ListQuery(prefix=prefix_of(question.key), limit=ARCHIVE_ROWS_MAX, reverse=True)
+    page = await store.list_objects(question.owner, archive.container, query)
+    for name in (query.prefix, *(row.name for row in page.rows)):
+        copy = Snapshot(store, ObjectName(question.owner, archive.container, name))
+        on_copy = on_archive._replace(key=name)
+        copy_attributes = await copy.attributes() if needs_object(on_copy, settings) else None
+        verdict = decide(on_copy, settings, copy_attributes)
+        if verdict.final:
+            return verdict._replace(reason=f"in the archive {archive.container}, {verdict.reason}")
+    return None
 
 
 async def _told(question: Question, asker: Asker) -> Question:
@@ -206,8 +215,8 @@ def context_of(
         "aws:epochtime": (str(now_us // SECOND_US),),
         "aws:securetransport": ("true" if is_secure else "false",),
     }
-    if is_secure:  # Behind a TLS-terminating proxy the client's version is not known.
-        found["s3:tlsversion"] = (tls_version or UNKNOWN,)
+    if is_secure:
+        found["s3:tlsversion"] = (tls_version or PROXIED_TLS_VERSION,)
     if _is_address(peer):
         found["aws:sourceip"] = (peer,)
     if referer is not None:

@@ -16,6 +16,7 @@ import re
 from collections.abc import Callable, Iterable, Sequence
 from decimal import Decimal
 from typing import Any, NamedTuple, Protocol
+from urllib.parse import parse_qsl
 
 from proxy.access.pattern import ANY, ONE, Context, Template, matches, template
 
@@ -307,3 +308,12 @@ def condition(name: str, key: str, values: Sequence[str], *, variables: bool) ->
 def is_fixed(value: Any) -> bool:
     """Whether a value of a text operator stands for one text."""
     return isinstance(value, Template) and not (ANY in value.widest or ONE in value.widest)
+
+
+def request_tag_conditions(encoded_tags: str) -> dict[str, tuple[str, ...]]:
+    """Return the condition values for the tags that a request sets, given as in `x-amz-tagging`."""
+    tags = parse_qsl(encoded_tags, keep_blank_values=True)
+    if not tags:
+        return {}
+    names = tuple(name for name, _ in tags)
+    return {**of_tags(REQUEST_TAG, tags), "s3:requestobjecttagkeys": names}

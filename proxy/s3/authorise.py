@@ -8,14 +8,13 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
-from urllib.parse import parse_qsl
 
 from core.errors import RingstackError
 from core.http import header_text
 from proxy import authorisation
 from proxy.access import policy
 from proxy.access.actions import reads
-from proxy.access.condition import REQUEST_TAG, UNKNOWN, of_tags
+from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.access.decision import OF_UPLOADER, TAGS_ATTRIBUTE, decide
 from proxy.authorisation import (
     LISTING_UNKNOWN,
@@ -189,7 +188,7 @@ async def _inherited_values(call: Call) -> Told:
             return {}
     values: dict[str, Sequence[str]] = {f"s3:{name}": () for name in upload.INHERITED_HEADERS}
     values |= _header_values(upload.initial_headers(attributes))
-    values |= tags_told(attributes.get(TAGS_ATTRIBUTE, ""))
+    values |= request_tag_conditions(attributes.get(TAGS_ATTRIBUTE, ""))
     values |= lock.told(attributes, call.env.wall_us())
     return values
 
@@ -342,7 +341,7 @@ def context_of(call: Call, version: bytes | None = None) -> dict[str, Sequence[s
         b"x-amz-copy-source" not in call.headers
         or call.headers.get(b"x-amz-tagging-directive") == b"REPLACE"
     ):  # else they are not those of the copy
-        found |= tags_told(call.header(b"x-amz-tagging") or "")
+        found |= request_tag_conditions(call.header(b"x-amz-tagging") or "")
     found |= _lock_told(call, now_us)
     if call.identity.account:
         found |= _signature_told(call, now_us)
@@ -361,15 +360,6 @@ def _signature_told(call: Call, now_us: int) -> Told:
         "s3:signatureage": (age,),
         "s3:authtype": ("REST-QUERY-STRING" if is_link else "REST-HEADER",),
     }
-
-
-def tags_told(kept: str) -> Told:
-    """What conditions may ask of the tags that a request brings, written as in `x-amz-tagging`."""
-    tags = parse_qsl(kept, keep_blank_values=True)
-    if not tags:
-        return {}
-    names = tuple(name for name, _ in tags)
-    return {**of_tags(REQUEST_TAG, tags), "s3:requestobjecttagkeys": names}
 
 
 def _lock_told(call: Call, now_us: int) -> Told:

@@ -11,11 +11,12 @@ from collections.abc import Awaitable, Callable
 
 from core.errors import NotFound, PreconditionFailed
 from core.http import Response
+from proxy.access.condition import request_tag_conditions
 from proxy.archive import ARCHIVE
 from proxy.directory import Place
 from proxy.encryption.default import default_of
 from proxy.s3 import access, checksum, encryption, metadata, protection, storage_class, tagging
-from proxy.s3.authorise import at_commit, hide_if_missing, require, require_addressed, tags_told
+from proxy.s3.authorise import at_commit, hide_if_missing, require, require_addressed
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.checksum import Algorithm
 from proxy.s3.condition import decide_copy_source, read_condition, write_condition
@@ -150,7 +151,7 @@ async def _allow_tags(call: Call, source: Source) -> None:
     place = Place(where.account, attributes)
     await require(call, action, place, Snapshot(call.store, where, version_id, tagged))
     request_values = call.told
-    call.told = {**request_values, **tags_told(kept)}
+    call.told = {**request_values, **request_tag_conditions(kept)}
     await require_addressed(call, "s3:PutObjectTagging")
     call.told = request_values
 

@@ -7,8 +7,9 @@ from typing import NamedTuple
 
 from core.errors import NotFound
 from core.http import Response
+from proxy.access.condition import request_tag_conditions
 from proxy.s3 import access, checksum, encryption, metadata, protection, storage_class, tagging, xml
-from proxy.s3.authorise import allow_told, at_commit, may, reauthorize, require_addressed, tags_told
+from proxy.s3.authorise import allow_told, at_commit, may, reauthorize, require_addressed
 from proxy.s3.call import Call, http_date, xml_response
 from proxy.s3.condition import delete_condition, read_condition, write_condition
 from proxy.s3.errors import S3Error, check_header_value, invalid_argument
@@ -285,7 +286,7 @@ async def put_object_tagging(call: Call) -> Response:
     async def read() -> str:
         return tagging.of_document(await call.document("Tagging"), tagging.OBJECT_TAGS_MAX)
 
-    kept = await allow_told(call, "PutObjectTagging", read(), tags_told)
+    kept = await allow_told(call, "PutObjectTagging", read(), request_tag_conditions)
     return Response(200, await _set_tags(call, kept))
 
 

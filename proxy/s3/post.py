@@ -13,7 +13,7 @@ from urllib.parse import urlencode, urlsplit
 
 from core.env import Env
 from core.http import Body, Response
-from proxy.access.condition import UNKNOWN
+from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.authorisation import write_context
 from proxy.identity import NOBODY, Identity, KeyOf
 from proxy.s3 import (
@@ -27,7 +27,7 @@ from proxy.s3 import (
     storage_class,
     tagging,
 )
-from proxy.s3.authorise import at_commit, require_addressed, tags_told
+from proxy.s3.authorise import at_commit, require_addressed
 from proxy.s3.call import Call, xml_response
 from proxy.s3.checksum import Algorithm, Hasher
 from proxy.s3.errors import S3Error, check_header_value, not_implemented
@@ -99,7 +99,7 @@ def _tell(call: Call, headers: Mapping[bytes, bytes], draft: Draft) -> None:
     if b"acl" in headers:
         of_s3[acl.CANNED_HEADER] = headers[b"acl"]
     call.headers = {**call.headers, **of_s3}
-    tags = tags_told(draft.attributes.get(tagging.ATTRIBUTE, ""))
+    tags = request_tag_conditions(draft.attributes.get(tagging.ATTRIBUTE, ""))
     call.told = {**tags, **write_context({}, creates_object=True)}
     if call.identity.account:
         stamp = parse_time(headers.get(b"x-amz-date", b"").decode())

@@ -126,7 +126,7 @@ async def list_object_versions(call: Call) -> Response:
         last = page.rows[-1]
         following = form.element("NextKeyMarker", last.name)
         if last.summary is not None:
-            marker = version_order.paging_marker(last.summary)
+            marker = version_order.paging_marker(last.summary, is_latest=last.is_latest)
             following += element("NextVersionIdMarker", shown(marker))
     return xml_response(
         document(

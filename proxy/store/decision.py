@@ -382,11 +382,13 @@ class Pruning(Succession):
 class Expiry(Succession):
     """The end of an object whose time has come. It has the effect of a DELETE.
 
-    The caller sets `container_versioning` after `VersioningNeeded`.
+    The caller sets `container_versioning` after `VersioningNeeded`. `stage` is the container's
+    stage, which is 0 only if versioning has never been enabled.
     """
 
-    def __init__(self, env: Env, now_us: int) -> None:
+    def __init__(self, env: Env, now_us: int, stage: int) -> None:
         super().__init__(env, None)
+        self._stage = stage
         self.container_versioning: str | None = None
         self._now_us = now_us
 
@@ -409,8 +411,10 @@ class Expiry(Succession):
     def _versioning_of(self, record: ObjectRecord) -> str:
         if record.version_id != NULL:
             return ENABLED
-        if record.expires_in is None:  # an internal record, or one from an earlier release
-            return ""
+        if record.expires_in is None:
+            # An internal record, or one from an earlier release that does not name its container.
+            # If the container may be versioned, keeping the version is the safe choice.
+            return ENABLED if self._stage else ""
         if self.container_versioning is None:
             raise VersioningNeeded(*record.expires_in)
         return self.container_versioning

@@ -768,7 +768,7 @@ class ClusterStore:
 
     async def expire(self, register: Register, now_us: int) -> tuple[Mutated, ObjectRecord | None]:
         """End an object whose time has come; also returns the marker in its place. Raises PreconditionFailed("NotExpired"), Stale."""
-        decide = Expiry(self._env, now_us)
+        decide = Expiry(self._env, now_us, register.stage)
         while True:
             try:
                 outcome = await self.registers.mutate(register, decide, needs_inline=True)

@@ -32,12 +32,14 @@ def creation_us(version_id: bytes) -> int | None:
     return int.from_bytes(version_id[:TIME_BYTES], "big")
 
 
-def paging_marker(version: VersionSummary) -> bytes:
+def paging_marker(version: VersionSummary, *, is_latest: bool) -> bytes:
     """Return the marker that resumes a listing after `version`, even if it is deleted first.
 
-    The marker is the version id, except for the random ids of earlier releases.
+    The marker is the version id if that id determines a position. The random ids of earlier
+    releases do not. Nor does the null id below other versions: a write moves it to the top.
     """
-    if not version.version_id or creation_us(version.version_id) is not None:
+    is_latest_null = is_latest and not version.version_id
+    if is_latest_null or creation_us(version.version_id) is not None:
         return version.version_id
     return new_id(version.modified_us, bytes(NONCE_BYTES))
 

@@ -14,12 +14,13 @@ from collections.abc import Mapping, Sequence
 from core.errors import Refused
 from core.http import Request, Response
 from proxy.access import actions
-from proxy.access.condition import UNKNOWN
+from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.access.principal import ACCOUNT_PREFIX
 from proxy.authorisation import (
     LISTING_UNKNOWN,
     Answer,
     Asker,
+    Context,
     ask,
     context_of,
     groups_in,
@@ -248,12 +249,17 @@ def at_commit(call: Call, where: ObjectName, check: Check | None = None) -> Chec
     return with_reauthorization(answers, check, lambda: denied(call)) if answers else check
 
 
-async def may_copy_tags(call: Call, source: Snapshot) -> bool:
-    """Return True if the caller may read the source's S3 tags and set the addressed object's."""
+async def may_copy_tags(call: Call, source: Snapshot, encoded_tags: str) -> bool:
+    """Return True if the caller may read the source's S3 tags and set them on the addressed object.
+
+    Tags can grant access, so the policy sees them as it sees the tags of an S3 upload.
+    """
     read = "s3:GetObjectTagging" if source.version_id is None else "s3:GetObjectVersionTagging"
+    conditions = request_tag_conditions(encoded_tags)
     try:
         await _require(call, read, source)
-        await _require_until_commit(call, "s3:PutObjectTagging", call.snapshot())
+        for action in ("s3:PutObject", "s3:PutObjectTagging"):
+            await _require_until_commit(call, action, call.snapshot(), conditions)
     except SwiftError:
         return False
     return True
@@ -303,16 +309,20 @@ async def _may_in_account(call: Call, account: str, *, write: bool) -> bool:
     return granted.write if write else granted.read
 
 
-async def _require_until_commit(call: Call, action: str, target: Snapshot) -> None:
-    answers = await _require(call, action, target)
+async def _require_until_commit(
+    call: Call, action: str, target: Snapshot, conditions: Context | None = None
+) -> None:
+    answers = await _require(call, action, target, conditions)
     if pending := [answer for answer in answers if answer.depends_on_object]:
         call.answers.setdefault(target.where, []).extend(pending)
 
 
-async def _require(call: Call, action: str, target: Snapshot) -> list[Answer]:
+async def _require(
+    call: Call, action: str, target: Snapshot, conditions: Context | None = None
+) -> list[Answer]:
     """Authorize an action on an object or a container, and return the answers that allow it.
 
-    Raises SwiftError 401 or 403.
+    `conditions` adds values for policy condition keys. Raises SwiftError 401 or 403.
     """
     account, container = target.where.account, target.where.container
     is_write = not actions.reads(action)
@@ -333,7 +343,7 @@ async def _require(call: Call, action: str, target: Snapshot) -> list[Answer]:
         asker = Asker(
             identity,
             call.header(b"referer") or "",
-            lambda: _context(call, action, target),
+            lambda: {**_context(call, action, target), **(conditions or {})},
             call.site.accounts,
         )
         return await ask(call.store, asker, action, place, target)

@@ -87,7 +87,8 @@ async def _copy_found(call: Call, where: ObjectName, found: Found) -> Response:
     plan = _plan(call, found, keep_dlo=manifest_only)
     if TAGS in plan.attributes:
         version_id = version_of(call.params) if found.where == where else None
-        if not await may_copy_tags(call, Snapshot(call.store, found.where, version_id, found)):
+        source = Snapshot(call.store, found.where, version_id, found)
+        if not await may_copy_tags(call, source, plan.attributes[TAGS]):
             del plan.attributes[TAGS]
     if plan.expires_s and not await may_expire(call):
         plan = plan._replace(expires_s=0)  # Inherited; an explicit expiry was already rejected.

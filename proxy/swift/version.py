@@ -9,18 +9,21 @@ from collections.abc import Mapping
 
 from core.errors import NotFound
 from core.http import Response
+from proxy.access import acl, ownership
 from proxy.archive import DELETED_TYPE, draft_of
 from proxy.snapshot import Snapshot
 from proxy.store.port import Check
 from proxy.store.record import Found, ObjectName, ObjectRecord
 from proxy.store.versions import ATTRIBUTE, NULL
 from proxy.swift import condition, versioning
-from proxy.swift.auth import at_commit, authorise_in
+from proxy.swift.auth import at_commit, authorise_in, may_copy_tags
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date
 from proxy.swift.versioning import shown, version_of
+
+TAGS = "s3:tags"
 
 
 async def find(call: Call, snapshot: Snapshot) -> Found:
@@ -56,8 +59,13 @@ async def restore(call: Call) -> Response:
     await authorise_in(call, source, "GET")
     found = await find(call, source)
     await check_quota(call, call.account, call.container, found.record.body_size)
-    check = at_commit(call, where, condition.write_check(call.headers))
     plan = draft_of(found.record)._replace(expires_s=0)  # its time was that of the name
+    # As with S3's CopyObject, the new version does not inherit the old version's grants.
+    for attribute in (acl.ATTRIBUTE, ownership.OWNER_ATTRIBUTE):
+        plan.attributes.pop(attribute, None)
+    if TAGS in plan.attributes and not await may_copy_tags(call, source, plan.attributes[TAGS]):
+        del plan.attributes[TAGS]
+    check = at_commit(call, where, condition.write_check(call.headers))
     stored = await call.store.copy_object(found, where, plan, check=check)
     etag, modified = condition.record_etags(stored.record)[0], http_date(stored.record.modified_us)
     headers = [HTML, ("Etag", etag), ("Last-Modified", modified)]

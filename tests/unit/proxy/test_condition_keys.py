@@ -187,7 +187,14 @@ def test_if_match_can_be_required_for_deletions(cloud):
 @pytest.mark.parametrize("api", ["s3", "swift"])
 @pytest.mark.parametrize(("version", "status"), [("1.2", 403), ("1.3", 200), ("?", 403)])
 def test_a_minimum_tls_version_is_enforced(bucket, api, version, status):
-    """The version is unknown ("?") behind a TLS-terminating proxy, and then the deny applies."""
+    """Behind a TLS-terminating proxy ("?"), only version 1.2 can be assumed."""
     bucket.set_policy(deny("s3:GetObject", NumericLessThan={"s3:TlsVersion": "1.3"}))
     bucket.tls_version = version
     assert getattr(bucket, api)("GET", "bkt/k").status == status
+
+
+@pytest.mark.parametrize("api", ["s3", "swift"])
+def test_a_policy_that_requires_tls_1_2_works_behind_a_proxy(bucket, api):
+    bucket.set_policy(deny("s3:GetObject", NumericLessThan={"s3:TlsVersion": "1.2"}))
+    bucket.tls_version = "?"
+    assert getattr(bucket, api)("GET", "bkt/k").status == 200

@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from core.errors import NotFound
 from objectd import wire
 from proxy import expirer
+from proxy.store import names
 from proxy.store.containers import account_range_id
 from proxy.store.record import Draft, ListQuery, ObjectName
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, pieces, where
@@ -114,6 +116,30 @@ def test_expiry_keeps_the_null_version_while_versioning_is_enabled(
         assert [row.summary.marker for row in rows if row.summary] == [not overwritten, False]
 
     on_cloud(work)
+
+
+@pytest.mark.parametrize("is_versioned", [False, True])
+def test_an_expiry_from_an_earlier_release_respects_versioning(
+    is_versioned: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Earlier releases did not store the container's name in an expiring record."""
+    encode = names.encode_object
+
+    async def scenario(cloud: Cloud) -> None:
+        with monkeypatch.context() as patch:
+            patch.setattr(
+                names, "encode_object", lambda record: encode(replace(record, expires_in=None))
+            )
+            await put(cloud, "o", b"only copy", lives_s=10)
+        assert (await cloud.store.get_object(where("o"))).record.expires_in is None
+        if is_versioned:
+            await cloud.store.update_container(A, C, {"versioning": "enabled"})
+        await asyncio.sleep(11)
+        assert await expire(cloud) == 1
+        rows = (await cloud.store.list_versions(A, C, ListQuery())).rows
+        assert [row.summary.marker for row in rows] == ([True, False] if is_versioned else [])
+
+    on_cloud(scenario)
 
 
 def test_a_new_version_is_never_deleted_for_the_old_one() -> None:
