@@ -325,7 +325,8 @@ def rule_of(one: Mapping[str, Any], direction: str) -> dict[str, Any]:
     protocol = str(one.get("IpProtocol", "-1"))
     if protocol != "-1":
         # In EC2, 0 is one protocol. In Neutron, it would allow all of them.
-        found["protocol"] = "hopopt" if protocol == "0" else protocol
+        is_zero = set(protocol) == {"0"} or protocol.lower() == "ip"
+        found["protocol"] = "hopopt" if is_zero else protocol
         for name, ours in (("FromPort", "port_range_min"), ("ToPort", "port_range_max")):
             if one.get(name) is not None and str(one[name]) != "-1":
                 found[ours] = one[name]

@@ -7,6 +7,6 @@ from stackd.kinds.amazon_network import rule_of
 
 
 def test_only_minus_one_allows_every_protocol() -> None:
-    for protocol, number in (("-1", None), ("0", 0), (0, 0), ("tcp", 6)):
+    for protocol, number in (("-1", None), ("0", 0), (0, 0), ("00", 0), ("IP", 0), ("tcp", 6)):
         rule = rule_of({"IpProtocol": protocol}, "ingress")
         assert number_of(rule.get("protocol"), "IPv4") == number
