@@ -214,7 +214,7 @@ async def measure(directory: Path, host_count: int, server_count: int) -> None:
     network_policy = Policy(networkd.rules.RULES, directory / "network.yaml")
     networks = networkd.service.Service(env, database, network_policy)
     await networkd.app.prepare(networks)
-    service = Service(env, database, policy, PortAPI(networks), nobody, nobody, nobody, nobody)
+    service = Service(env, database, policy, PortAPI(networks), *[nobody] * 5)
     await prepare(service)
     await fill(service, host_count, server_count)
     for name, values in (

@@ -53,7 +53,7 @@ async def fill(installation: Installation, host_count: int, server_count: int) -
     env, nobody = RealEnv(), None
     database = Database(f"sqlite+aiosqlite:///{installation.data}/cloud.db")
     policy = Policy(RULES, installation.data / "compute.yaml")
-    service = Service(env, database, policy, *[nobody] * 5)  # type: ignore[arg-type]
+    service = Service(env, database, policy, *[nobody] * 6)  # type: ignore[arg-type]
     await compute.fill(service, host_count, server_count)
     found: dict[str, dict[str, str]] = defaultdict(dict)
     joined = sa.join(servers.TABLE, servers.NICS, servers.NICS.c.server_id == servers.TABLE.c.id)

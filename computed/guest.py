@@ -15,6 +15,7 @@ from core.rows import Row
 YES = frozenset({"yes", "y", "true", "t", "1", "on"})
 STOP_S = 60
 USUAL = "virtio"  # of disks and interfaces
+CDROM_BUSES = ("ide", "sata", "scsi", "usb")
 NO = ("false", "no", "0", "off")
 X86 = ("x86_64", "amd64", "i686", "i386")
 HARDWARE: Mapping[
@@ -22,7 +23,7 @@ HARDWARE: Mapping[
 ] = {  # what is built, and first what is meant when nothing is said
     "architecture": X86,
     "hw_architecture": X86,
-    "hw_cdrom_bus": ("ide", "sata", "scsi", "usb"),
+    "hw_cdrom_bus": (*CDROM_BUSES, USUAL),
     "hw_disk_bus": (USUAL, "scsi", "sata", "ide", "usb"),
     "hw_firmware_type": ("bios", "uefi"),
     "hw_mem_encryption": NO,  # who asks for protection gets it, or no server
@@ -67,6 +68,8 @@ def cdrom_bus(properties: Mapping[str, Any]) -> str:
     so a `q35` guest with virtio disks gets virtio-scsi instead, unless it runs Windows.
     """
     bus = _hardware(properties, "hw_cdrom_bus")
+    if bus == USUAL:  # virtio-blk has no CD-ROMs, but virtio-scsi does.
+        return "scsi"
     if bus != "ide" or machine(properties) == PC:
         return bus
     has_virtio = disk_bus(properties) in {USUAL, "scsi"} and not is_windows(properties)

@@ -328,7 +328,10 @@ def _openstack(segments: list[str], facts: Facts, seed: bytes) -> bytes | None:
 
 
 def drive_files(facts: Facts) -> dict[str, bytes]:
-    """Return all files of a config drive by path, those of the newest version first."""
+    """Return all files of a config drive by path, those of the newest version first.
+
+    The server's `drive_secrets` must be decrypted.
+    """
     server = facts.server
     secrets = server["drive_secrets"] or {}  # Servers from older releases have none.
     # The contents must not change between calls: they are part of the host's desired state.

@@ -38,6 +38,7 @@ class Disk(msgspec.Struct, frozen=True):
     bus: str = "virtio"
     kind: str = "disk"  # or cdrom
     tag: str = ""
+    serial_chars: int | None = None  # The serial number is this prefix of `volume_id`; None: all.
 
 
 class Interface(msgspec.Struct, frozen=True):

@@ -86,17 +86,6 @@ async def change(db: Connection, service: Service, server_id: str, **columns: An
     tell_host(db, service, host)
 
 
-async def set_drive_secrets(db: Connection, service: Service, row: Row, **passwords: str) -> None:
-    """Store `admin_pass` or `rescue_pass` and a new random seed for a server's config drive.
-
-    A server without a config drive stores neither: Nova does not serve passwords over HTTP.
-    """
-    if row["config_drive"]:
-        seed = service.env.random_bytes(32).hex()
-        secrets = {**(row.get("drive_secrets") or {}), **passwords, "seed": seed}
-        await change(db, service, row["id"], drive_secrets=secrets)
-
-
 def wish(row: Row, power: str, order: str = "", argument: str = "") -> Row:
     """Columns that make a host bring a server to a power state, by an order if it has to happen anew. Pure."""
     columns: Row = {"power": power}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field
 
+from authd.vault import Vault
 from blockd.volume_api import VolumeAPI
 from computed.outside import Daemons
 from core.api.app import uuid_text
@@ -35,6 +36,7 @@ class Service:
     images: ImageAPI
     daemons: Daemons
     apps: LocalApps  # of the neighbours, for what Compute only passes on
+    vault: Vault  # encrypts the secrets of config drives
     node: str = "localhost"
     woken: asyncio.Event = field(default_factory=asyncio.Event)
     wanted: Feeds = field(default_factory=Feeds)  # what a host is to have has changed

@@ -12,7 +12,7 @@ from collections.abc import Mapping
 
 import msgspec
 
-from computed import guest, metadata, servers, told
+from computed import drive_secrets, guest, metadata, servers, told
 from computed.jobs import parts
 from computed.metadata import Facts
 from computed.port import (
@@ -52,6 +52,7 @@ def disk_of(row: Row, boot_index: int) -> Disk:
         bus=row["bus"],
         kind=row["kind"],
         tag=row["tag"] or "",
+        serial_chars=row["serial_chars"],
     )
 
 
@@ -158,6 +159,7 @@ async def of_host(db: Connection, service: Service, host: str) -> HostWanted:
     known = await told.of_host(db, host)
     wanted: list[Wanted] = []
     for row in found:
+        row["drive_secrets"] = drive_secrets.decrypt(service, row)
         facts = Facts(row, disks.get(row["id"], []), nics.get(row["id"], []), addresses)
         try:
             wanted.append(wanted_of(facts))

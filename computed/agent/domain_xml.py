@@ -199,7 +199,8 @@ def disk_element(disk: Disk) -> etree._Element:
         etree.SubElement(element, "boot", order=str(disk.boot_index + 1))
     if disk.read_only or disk.kind == "cdrom":
         etree.SubElement(element, "readonly")
-    _text(element, "serial", disk.volume_id)  # Guests see 20 characters, or all on SCSI.
+    # Guests see at most 20 characters, except on SCSI and USB.
+    _text(element, "serial", disk.volume_id[: disk.serial_chars])
     etree.SubElement(element, "alias", name=ALIAS + disk.attachment_id)
     return element
 

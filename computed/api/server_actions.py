@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import quote
 
-from computed import consoles, creating, guest, making, quotas, servers, states
+from computed import consoles, creating, drive_secrets, guest, making, quotas, servers, states
 from computed.api import server_shape
 from computed.api.moves import Moves
 from computed.api.paths import both
@@ -201,7 +201,7 @@ class ServerActions:
         async with self._database.write() as db:
             row = await self._rescue(db, call, given)
             password = given.get("adminPass") or making.password(self._service)
-            await servers.set_drive_secrets(db, self._service, row, rescue_pass=password)
+            await drive_secrets.store(db, self._service, row, rescue_pass=password)
         self._service.wake()
         return {"adminPass": password}
 
@@ -283,7 +283,7 @@ class ServerActions:
             await servers.begin(db, self._service, call, row, doing, columns, **asked)
             await rename_ports(db, self._service, row, columns.get("hostname"))
             password = given.get("adminPass") or making.password(self._service)
-            await servers.set_drive_secrets(db, self._service, row, admin_pass=password)
+            await drive_secrets.store(db, self._service, row, admin_pass=password)
             row = await servers.get(db, row["id"])
             shown = await view(db, self._service, call, row)
         self._service.wake()

@@ -5,6 +5,7 @@ What is remote (the data of a new volume, the daemon that serves one to a host) 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 
@@ -13,6 +14,7 @@ import sqlalchemy as sa
 from blockd.filesystems import Filesystem
 from blockd.volume_api import Volume, VolumeRequest
 from computed import guest, hosts, local_disks, making, servers
+from computed.api.server_shape import DNS_LABEL
 from computed.jobs.server_job import ServerJob, busy
 from computed.service import Service
 from core import rows
@@ -306,7 +308,10 @@ async def give_back_disk(
 def binding_of(server: Row) -> Binding:
     """What has the ports of a server. Pure."""
     owner = f"compute:{server['availability_zone']}"
-    return Binding(server["id"], owner, server["host"] or "", server["hostname"].lower())
+    hostname = server["hostname"].lower()
+    # Older releases accepted host names that are not valid DNS names.
+    valid = all(re.fullmatch(DNS_LABEL, label) for label in hostname.split("."))
+    return Binding(server["id"], owner, server["host"] or "", hostname if valid else "")
 
 
 async def rename_ports(db: Connection, service: Service, server: Row, hostname: str | None) -> None:

@@ -4,6 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
+import pytest
+
+from computed import servers
+from core import rows
 from tests.compute_site import IMAGE, NETWORK, ComputeSite
 
 NEUTRON: dict[str, Any] = {"prefix": "/network/v2.0"}
@@ -50,3 +54,16 @@ def test_a_port_with_another_name_is_rejected(small: ComputeSite) -> None:
         assert small.call("POST", path, attachment).status == status
     invalid = server | {"networks": "none", "hostname": "empty..label"}
     assert small.call("POST", "/servers", {"server": invalid}).status == 400
+
+
+@pytest.mark.parametrize("hostname", ["a..b", "a-.b", "x" * 64], ids=["empty", "hyphen", "long"])
+def test_invalid_host_names_from_older_releases_are_not_published(
+    small: ComputeSite, hostname: str
+) -> None:
+    server_id = small.boot(networks="none")["id"]
+    small.volumes.do(lambda db: rows.update(db, servers.TABLE, server_id, {"hostname": hostname}))
+    for attachment in ({"port_id": create_port(small, "")}, {"net_id": NETWORK}):
+        body = {"interfaceAttachment": attachment}
+        assert small.call("POST", f"/servers/{server_id}/os-interface", body).status == 200
+        small.settle()
+    assert [port["dns_name"] for port in ports_of(small, server_id)] == ["", ""]

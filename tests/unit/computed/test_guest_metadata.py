@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from computed import servers
+from computed import servers, tables
+from computed.agent.domain_xml import disk_element
 from computed.port import Domain
 from core import rows
 from tests.compute_site import IMAGE, NETWORK, ComputeSite
@@ -138,3 +139,42 @@ def test_admin_password_is_on_the_config_drive_only(small: ComputeSite) -> None:
     small.act(server_id, "forceDelete")
     assert stored(server_id)["drive_secrets"] is None
     assert stored(small.begin(adminPass="unused"))["drive_secrets"] is None
+
+
+def test_passwords_are_encrypted_in_the_database(small: ComputeSite) -> None:
+    server_id = small.boot(config_drive=True, adminPass="admin-secret")["id"]
+    small.act(server_id, "rescue", {"adminPass": "rescue-secret"})
+    for table in tables.metadata.sorted_tables:
+        stored = str(small.volumes.rows(table))
+        assert "admin-secret" not in stored
+        assert "rescue-secret" not in stored
+
+
+def test_a_server_starts_without_secrets_that_do_not_decrypt(small: ComputeSite) -> None:
+    victim, thief = (small.boot(config_drive=True)["id"] for _ in range(2))
+    sealed = small.volumes.do(lambda db: servers.get(db, victim))["drive_secrets"]
+    small.act(thief, "os-stop")
+    small.volumes.do(lambda db: rows.update(db, servers.TABLE, thief, {"drive_secrets": sealed}))
+    small.act(thief, "os-start")
+    assert small.status(thief) == "ACTIVE"
+    assert "admin_pass" not in json.loads(drive_of(small, thief)["openstack/latest/meta_data.json"])
+
+
+def test_an_image_with_a_virtio_cdrom_bus_boots(small: ComputeSite) -> None:
+    image_id = "11111111-0000-4000-8000-0000000000ab"
+    small.images.add(image_id, name="guest", properties={"hw_cdrom_bus": "virtio"})
+    server_id = small.boot(imageRef=image_id, config_drive=True)["id"]
+    assert domain_of(small, server_id).config_drive_bus == "scsi"
+
+
+def test_disks_from_older_releases_keep_their_serial_number(small: ComputeSite) -> None:
+    def serial() -> Any:
+        return disk_element(domain_of(small, server_id).disks[0]).findtext("serial")
+
+    server_id = small.boot()["id"]
+    (disk,) = small.volumes.do(lambda db: servers.disks_of(db, server_id))
+    assert serial() == disk["volume_id"]
+    small.volumes.do(lambda db: rows.update(db, servers.DISKS, disk["id"], {"serial_chars": 20}))
+    small.act(server_id, "os-stop")
+    small.act(server_id, "os-start")
+    assert serial() == disk["volume_id"][:20]
