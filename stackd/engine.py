@@ -26,7 +26,7 @@ from stackd.cloudformation import change_sets
 from stackd.expressions import Expressions
 from stackd.fault import ODD, TemplateFault
 from stackd.functions import UNKNOWN
-from stackd.kinds import references
+from stackd.kinds import ignored_changes, references
 from stackd.kinds.kind import IN_PLACE, Kind, NeedsAdmin, Task
 from stackd.kinds.nested import Nested
 from stackd.kinds.table import (
@@ -150,8 +150,10 @@ class Change(Look):
             return
         dropped = [row for name, row in current.items() if name not in design.resources]
         if self._stack["owner_id"] is not None:
-            # A parent can still fail and roll back, so only the root stack deletes resources.
-            if dropped:
+            # A parent can still fail and roll back, so only the root stack deletes data.
+            if not await self._remove(_unused_associations(dropped, held)):
+                return
+            if dropped := [row for row in dropped if row["action"] != "GONE"]:
                 async with self.writing() as db:
                     await retirement.retire(db, dropped)
         elif not await self._clean_up(held, {row["name"] for row in dropped}):
@@ -170,7 +172,8 @@ class Change(Look):
         leaving = []
         for row in resources:
             if row["replaced"] or row["name"] in dropped:
-                leaving.append(row)
+                if not self.survives_rollback(row):
+                    leaving.append(row)
             elif isinstance(kind_of(row["kind"], row["name"]), Nested) and (
                 row["physical_id"] in pending or FORMER_NEEDS in row["data"]
             ):
@@ -202,6 +205,10 @@ class Change(Look):
         kind = kind_of(row["kind"], row["name"])
         if isinstance(kind, Nested) or not kind.only_waits:
             await retirement.commit_update(db, self._stack)
+
+    def survives_rollback(self, row: Row) -> bool:
+        """Return True if the root stack is rolling back and must not delete `row`."""
+        return retirement.survives_rollback(self._stack, row)
 
     async def _check_size(self, design: Design) -> None:
         """Raise TemplateFault when it would be too much with all around and within it; what has been replaced is about to go."""
@@ -301,8 +308,8 @@ class Change(Look):
             return
         task = self._task(row)
         live = await drift(design, task, target)
-        live = await references.unchanged(task, target, properties) | live
-        is_same, changes = fate(row, target, properties, live, restored)
+        unchanged = await references.unchanged(task, target, properties)
+        is_same, changes = fate(row, target, properties, unchanged | live, restored)
         if await self._is_held("pre-update", fresh, row):  # changed or not
             return
         if action := design.restricted(name, changes, is_same=is_same):
@@ -311,6 +318,11 @@ class Change(Look):
             return
         if not is_same:
             await self._replace(design, kind, fresh, row)
+            return
+        # A failed update may have retired a resource with exactly this definition. Drift does not
+        # count as a difference, or two drifted resources would be exchanged in every pass.
+        differs = self._retired[name] and fate(row, target, properties, unchanged, restored)[1]
+        if differs and await self._reinstate(fresh, row, restored, exact=True):
             return
         try:
             check_supported(name, fresh["type"], changes, properties)
@@ -327,15 +339,24 @@ class Change(Look):
     async def _replace(self, design: Design, kind: Kind, fresh: Row, row: Row | None) -> None:
         """Put a matching retired resource in the place of `row`, or else create a new one."""
         restored = design.restored(fresh["name"])
-        retired = self._retired[fresh["name"]]
-        match = await retirement.find_reusable(map(self._task, retired), fresh, restored)
-        if match is not None:
-            async with self.writing() as db:
-                await retirement.reinstate(db, await self.current(db, match), row)
-            self._done = True  # The next pass updates it like any other current resource.
-        elif row is None or await self._gives_room(row):
+        if await self._reinstate(fresh, row, restored):
+            return
+        if row is None or await self._gives_room(row):
             fresh["data"] = {MARK: design.restoring["mark"]} if design.restoring else {}
             await self._create(kind, fresh, row, restoration.made_of(restored, fresh["properties"]))
+
+    async def _reinstate(
+        self, fresh: Row, row: Row | None, restored: Row, *, exact: bool = False
+    ) -> bool:
+        """Put a matching retired resource in the place of `row`. Return False if there is none."""
+        retired = map(self._task, self._retired[fresh["name"]])
+        match = await retirement.find_reusable(retired, fresh, restored, exact=exact)
+        if match is None:
+            return False
+        async with self.writing() as db:
+            await retirement.reinstate(db, await self.current(db, match), row)
+        self._done = True  # The next pass updates it like any other current resource.
+        return True
 
     async def _reclaim_ports(self, row: Row) -> bool:
         """Return True once the replacements of `row` have detached the ports that it released."""
@@ -509,6 +530,7 @@ class Change(Look):
                 columns |= {name: fresh[name] for name in ("updated_us", "reason")}
             if properties != now["properties"]:
                 await references.record(task, kind)
+                ignored_changes.record(task, kind, fresh["properties"])
             columns["data"] = task.data
             await rows.update(db, RESOURCES, row["id"], columns)
             if "status" in columns:
@@ -788,6 +810,10 @@ class NestedCleanup(Change):
         """Make the root stack's update final if removing `row` discards state."""
         await self._parent.commit(db, row)
 
+    def survives_rollback(self, row: Row) -> bool:
+        """Return True if the root stack is rolling back and must not delete `row`."""
+        return self._parent.survives_rollback(row)
+
     async def _conclude(self, status: str, reason: str, **columns: Any) -> None:
         del status, columns  # A cleanup concludes only by failing, and its parent reports that.
         self.failure = reason
@@ -796,6 +822,21 @@ class NestedCleanup(Change):
 def _needs(row: Row) -> set[str]:
     """Return the names of the resources that must outlive `row` and its retired resources."""
     return {*row["needs"], *row["data"].get(FORMER_NEEDS, ())}
+
+
+def _unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
+    """Return the `dropped` attachments and associations that no other resource depends on.
+
+    A later nested stack may need their volume or address, and a rollback can create them again.
+    """
+    needed = {name for row in resources for name in _needs(row)}
+    return [
+        row
+        for row in dropped
+        if kind_of(row["kind"], row["name"]).is_association
+        and row["deletion_policy"] == "Delete"
+        and row["name"] not in needed
+    ]
 
 
 def _failures(resources: Iterable[Row], revision: int) -> list[Row]:

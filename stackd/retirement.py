@@ -18,7 +18,7 @@ from stackd import restoration, stacks
 from stackd.kinds import references
 from stackd.kinds.api import ApiKind
 from stackd.kinds.kind import UNSUPPORTED, NeedsAdmin, Task
-from stackd.kinds.table import fate, kind_of
+from stackd.kinds.table import fate, is_broken, kind_of
 from stackd.stacks import DELETE, PAST, RESOURCES
 
 # Key in a root stack's `former` definition: the revision that can no longer be rolled back.
@@ -50,7 +50,9 @@ async def health_problem(task: Task) -> str:
     return ""
 
 
-async def find_reusable(retired: Iterable[Task], requested: Row, restored: Row) -> Row | None:
+async def find_reusable(
+    retired: Iterable[Task], requested: Row, restored: Row, *, exact: bool = False
+) -> Row | None:
     """Return the healthy retired resource that best matches a definition, if there is one.
 
     An exact match is preferred to one that needs an in-place update, and a newer to an older one.
@@ -59,6 +61,7 @@ async def find_reusable(retired: Iterable[Task], requested: Row, restored: Row) 
         retired: Tasks for the retired resources with the requested name, oldest first.
         requested: A resource row with the requested `kind` and `properties`.
         restored: The entry for this resource in a snapshot that is being restored, or {}.
+        exact: Whether to skip the resources that need an in-place update.
     """
     if restoration.HELD in restored:  # The contents must come from the snapshot.
         return None
@@ -69,7 +72,7 @@ async def find_reusable(retired: Iterable[Task], requested: Row, restored: Row) 
             continue
         unchanged = await references.unchanged(task, target, properties)
         is_same, changes = fate(task.row, target, properties, unchanged, restored)
-        if is_same and UNSUPPORTED not in changes.values():
+        if is_same and UNSUPPORTED not in changes.values() and not (exact and changes):
             matches.insert(0, (bool(changes), task))
     for _, task in sorted(matches, key=lambda match: match[0]):
         if not await health_problem(task):
@@ -112,6 +115,18 @@ async def forget_former_needs(db: Connection, row_id: str) -> None:
     row = await rows.by_id(db, RESOURCES, row_id)
     if row is not None and row["data"].pop(stacks.FORMER_NEEDS, None):
         await rows.update(db, RESOURCES, row_id, {"data": row["data"]})
+
+
+def survives_rollback(root: Row, resource: Row) -> bool:
+    """Return True if `root` is rolling back an update that began after `resource` was created.
+
+    After a failed or cancelled update, the rollback target is a definition that never completed.
+    The resources that this definition drops or replaces stay until an update succeeds.
+    """
+    if root["action"] != stacks.ROLLBACK or resource["action"] == DELETE:
+        return False
+    is_older = resource["created_us"] < root["wanted"].get(stacks.ROLLBACK_POINT_US, 0)
+    return is_older and resource["physical_id"] is not None and not is_broken(resource)
 
 
 def is_committed(stack: Row) -> bool:

@@ -37,6 +37,8 @@ FORMER_NEEDS = "former_needs"  # Dependencies that only a nested stack's retired
 NEEDS_UPDATE = "needs_update"  # A rollback has exchanged resources inside this nested stack.
 RELEASED = "released"  # The resource has detached its ports for a replacement.
 REJECTED = "rejected"  # [revision, reason] of an update that was rejected before it began.
+# Key in a stack's `former` definition: the time of the state to which a rollback returns.
+ROLLBACK_POINT_US = "rollback_point_us"
 FOR_EVER_S = 10 * 365 * 86_400
 DEPTH_MAX = 5
 STACKS_MAX = 512  # of a project, nested ones left out
@@ -184,6 +186,8 @@ async def change(db: Connection, service: Service, row: Row, **columns: Any) -> 
         columns["brief"] = brief_of(columns["wanted"], hid=row["brief"].get("hides", True))
     if "former" in columns and row["status"] != IN_PROGRESS:  # else it goes back as far as before
         await set_rollback_point(db, row["id"])
+        if columns["former"] is not None:
+            columns["former"] = {**columns["former"], ROLLBACK_POINT_US: service.now_us()}
     await rows.update(db, TABLE, row["id"], columns)
     after = {**row, **columns}
     if {"action", "status"} & columns.keys():

@@ -98,9 +98,7 @@ class Resources:
         }
 
     async def _within(self, db: Connection, row: Row, depth: int) -> list[tuple[Row, Row]]:
-        held = [
-            (row, one) for one in await stacks.resources_of(db, row["id"]) if not one["replaced"]
-        ]
+        held = [(row, one) for one in _visible(await stacks.resources_of(db, row["id"]))]
         if depth:
             inner = await rows.among(db, stacks.TABLE, "owner_id", [row["id"]], "created_us", "id")
             for one in inner:
@@ -112,6 +110,8 @@ class Resources:
         """A stack and its resource. Raises Fault 404."""
         owner, name = await found(db, call), call.variables["resource_name"]
         for row in await stacks.named(db, owner["id"], name):
+            return owner, row
+        for row in await _paused_retired(db, owner["id"], name):
             return owner, row
         text = f"The Resource ({name[:255]}) could not be found in Stack {owner['name']}."
         raise StackFault(404, "ResourceNotFound", text)
@@ -167,7 +167,11 @@ class Resources:
         payload = _signal_data(call)
         if "unset_hook" in payload:
             async with self._database.together() as db:
-                await self._clear(db, *await self._one(db, call), str(payload["unset_hook"]))
+                owner, row = await self._one(db, call)
+                paused = await _paused_retired(db, owner["id"], row["name"])
+                hook = str(payload["unset_hook"])
+                for target in [one for one in paused if one["data"]["hook"][0] == hook] or [row]:
+                    await self._clear(db, owner, target, hook)
             return
         async with self._database.read() as db:
             _, row = await self._one(db, call)
@@ -339,6 +343,26 @@ class Resources:
             return {}
         reason = f"Stack {action} started"
         return {"action": action, "status": stacks.IN_PROGRESS, "reason": reason}
+
+
+def _is_paused_retired(resource: Row) -> bool:
+    """Return True if a retired resource waits at a `pre-delete` or `post-delete` hook."""
+    hook = resource["data"].get("hook") or [""]
+    return bool(resource["replaced"] and hook[0].endswith("-delete"))
+
+
+async def _paused_retired(db: Connection, stack_id: str, name: str) -> list[Row]:
+    columns = stacks.RESOURCES.c
+    conditions = columns.stack_id == stack_id, columns.name == name, columns.replaced
+    retired = await rows.rows(db, stacks.RESOURCES.select().where(*conditions))
+    return list(filter(_is_paused_retired, retired))
+
+
+def _visible(resources: list[Row]) -> list[Row]:
+    """Return the current resources, and the dropped ones whose hook a client must clear."""
+    current = {row["name"]: row for row in resources if not row["replaced"]}
+    paused = {row["name"]: row for row in resources if _is_paused_retired(row)}
+    return [*current.values(), *(row for name, row in paused.items() if name not in current)]
 
 
 def _signal_data(call: Call) -> Row:

@@ -398,6 +398,7 @@ class VolumeAttachment(Translated):
     """AWS::EC2::VolumeAttachment."""
 
     native = volume.VolumeAttachment()
+    is_association = True
     properties: ClassVar = {
         "InstanceId": Property(required=True, change=REPLACE),
         "VolumeId": Property(required=True, change=REPLACE),

@@ -498,6 +498,7 @@ class Eip(Kind):
 class EipAssociation(Kind):
     """AWS::EC2::EIPAssociation."""
 
+    is_association = True
     properties: ClassVar = {
         "AllocationId": Property(change=IN_PLACE),
         "EIP": Property(change=IN_PLACE),

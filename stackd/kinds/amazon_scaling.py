@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
 from stackd import stacks
@@ -31,6 +31,7 @@ from stackd.wanted import MEMBERS
 
 LAUNCH, MEMBER = "AWS::AutoScaling::LaunchConfiguration", "AWS::AutoScaling::Instance"
 INSTANCE, SCALED_RESOURCE = "AWS::EC2::Instance", "OS::Heat::ScaledResource"
+LAUNCH_ONLY = frozenset({"LaunchConfigurationName", "SubnetIds"})
 ADJUSTMENTS = {
     "ChangeInCapacity": "change_in_capacity",
     "ExactCapacity": "exact_capacity",
@@ -82,9 +83,12 @@ class Member(Instance):
         """
         changes = Kind.change(self, before, after)
         if after.get("RollingUpdate"):
-            launch_properties = changes.keys() & {"LaunchConfigurationName", "SubnetIds"}
-            changes |= dict.fromkeys(launch_properties, REPLACE)
+            changes |= dict.fromkeys(changes.keys() & LAUNCH_ONLY, REPLACE)
         return changes
+
+    def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
+        """Return the launch properties, unless the group has a rolling update policy."""
+        return () if after.get("RollingUpdate") else LAUNCH_ONLY
 
     async def create(self, task: Task) -> str:
         """As its launch configuration says."""

@@ -215,6 +215,7 @@ class Kind:
     only_waits: ClassVar[bool] = (
         False  # while it is not ready: nothing is broken off when it is changed
     )
+    is_association: ClassVar[bool] = False  # It only connects other resources and holds no data.
     # Properties to apply again if the resource returns to service after `gives_room` detached
     # something from it. If empty, such a resource cannot return and is created again.
     reapplied: ClassVar[tuple[str, ...]] = ()
@@ -241,6 +242,11 @@ class Kind:
             for name in names
             if not _is_same(self.properties.get(name), before.get(name), after.get(name))
         }
+
+    def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
+        """Return the properties whose changes are stored but not applied in an update to `after`."""
+        del after
+        return ()
 
     def _update_behaviour(self, name: str) -> str:
         if name not in self.properties:  # A template parameter, or internal to the engine.

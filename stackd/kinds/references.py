@@ -42,6 +42,7 @@ class _Resolver:
     def __init__(self, task: Task, recorded: Mapping[str, str]) -> None:
         self._task, self._recorded = task, recorded
         self.resolved: dict[str, str] = {}
+        self.literal_ids: set[str] = set()
 
     async def canonical(
         self, schemas: Mapping[str, Property], values: Mapping[str, Any]
@@ -66,6 +67,7 @@ class _Resolver:
 
     async def _id_of(self, object_type: str, name: str) -> str:
         if ID.fullmatch(name) and (name != "default" or object_type == "domain"):
+            self.literal_ids.add(name)
             return name
         key = f"{object_type}:{name}"
         try:
@@ -81,12 +83,22 @@ class _Resolver:
 
 
 async def record(task: Task, kind: Kind) -> None:
-    """Store in `task.data` the IDs behind the names in `task.properties`. Raises Unavailable."""
+    """Store in `task.data` the IDs behind the names in `task.properties`.
+
+    An earlier name stays recorded while the resource refers to its object, because a rollback
+    requests that name again.
+
+    Raises:
+        Unavailable: A service that resolves names does not respond.
+    """
     if has_references(kind.properties):
-        resolver = _Resolver(task, task.data.pop(RESOLVED, {}))
+        recorded = task.data.pop(RESOLVED, {})
+        resolver = _Resolver(task, recorded)
         await resolver.canonical(kind.properties, task.properties)
-        if resolver.resolved:
-            task.data[RESOLVED] = resolver.resolved
+        in_use = {*resolver.literal_ids, *resolver.resolved.values()}
+        earlier = {key: object_id for key, object_id in recorded.items() if object_id in in_use}
+        if resolved := earlier | resolver.resolved:
+            task.data[RESOLVED] = resolved
 
 
 async def unchanged(task: Task, target: str, requested: Mapping[str, Any]) -> dict[str, Any]:

@@ -287,6 +287,7 @@ class FloatingIPAssociation(NetworkKind):
     """OS::Neutron::FloatingIPAssociation: a floating address leads to a port while this is there."""
 
     path, singular = f"{BASE}/floatingips", "floatingip"
+    is_association = True
     properties: ClassVar = {
         "floatingip_id": Property(required=True, change=REPLACE),
         "port_id": Property(required=True, change=IN_PLACE),
@@ -334,6 +335,7 @@ class PortForward(NetworkKind):
     """OS::Neutron::FloatingIPPortForward: one port of a floating address leads to one of a server."""
 
     path, singular = f"{BASE}/floatingips", "port_forwarding"
+    is_association = True
     properties: ClassVar = {
         "floating_ip": Property(required=True, change=REPLACE),
         "internal_port": Property(required=True, change=IN_PLACE),

@@ -13,7 +13,7 @@ from core import rows
 from core.database import Connection
 from core.errors import NotFound, Refused
 from core.rows import Row
-from stackd import restoration, stacks
+from stackd import handover, restoration, stacks
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds.kind import IN_PLACE, REPLACE, Kind, Property, Task
@@ -185,6 +185,19 @@ def _check_rest(owner: Row) -> None:
     is_half_restored = restoration.of(owner["wanted"]).get("mark")
     if owner["action"] in {stacks.DELETE, stacks.SUSPEND} or is_half_restored:
         raise Refused("NoAction", f"{owner['name']} is in {owner['action']}_{owner['status']}")
+    if _has_unfinished_update(owner):  # Scaling would resume the update, including its deletions.
+        text = (
+            f"Cannot scale a group of stack {owner['name']}: its last update failed or was "
+            "cancelled. Update the stack first."
+        )
+        raise Refused("NoAction", text)
+
+
+def _has_unfinished_update(stack: Row) -> bool:
+    is_failed = (stack["action"], stack["status"]) == (stacks.UPDATE, stacks.FAILED)
+    if not is_failed or stack["owner_id"] is not None or stack["former"] is None:
+        return False
+    return any(stack["former"][part] != stack["wanted"][part] for part in handover.PARTS)
 
 
 def adjusted(size: int, given: Mapping[str, Any]) -> int:

@@ -193,6 +193,10 @@ class Server(ApiKind):
             found["networks"] = UNSUPPORTED
         return found
 
+    def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
+        """Return `user_data` if its update policy is IGNORE."""
+        return ("user_data",) if after["user_data_update_policy"] == IGNORED else ()
+
     def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
         """By an image, unless it boots from a volume or takes one along."""
         lists = properties["block_device_mapping"], properties["block_device_mapping_v2"]

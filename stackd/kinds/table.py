@@ -23,6 +23,7 @@ from stackd.kinds import (
     hardware,
     heat,
     identity,
+    ignored_changes,
     nested,
     network,
     quota,
@@ -237,7 +238,8 @@ def fate(
     if row["physical_id"] is None or not is_same_type(row["kind"], target):
         return False, {}
     kind = kind_of(target, row["name"])
-    changes = kind.change({**row["properties"], **live}, after)
+    in_effect = ignored_changes.still_in_effect(row, after)
+    changes = kind.change({**row["properties"], **in_effect, **live}, after)
     if row["kind"] != target and isinstance(kind, nested.File):
         changes[nested.TEMPLATE_PATH] = IN_PLACE
     if is_owed(said, row) and HELD in said:  # as if it were given another source

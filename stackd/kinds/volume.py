@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 from urllib.parse import quote
 
@@ -93,6 +93,10 @@ class Volume(ApiKind):
             changes.pop("backup_id", None)
         return changes
 
+    def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
+        """Return `backup_id` if `after` omits it."""
+        return () if after.get("backup_id") else ("backup_id",)
+
     async def remove(self, task: Task) -> None:
         """Start the deletion, unless one is already in progress.
 
@@ -172,6 +176,7 @@ class VolumeAttachment(ApiKind):
     """OS::Cinder::VolumeAttachment."""
 
     path, singular = f"{BASE}/volumes", "volume"
+    is_association = True
     properties: ClassVar = {
         "instance_uuid": Property(required=True, change=REPLACE),
         "volume_id": Property(required=True, change=REPLACE),

@@ -94,3 +94,25 @@ def test_attachment_and_server_that_are_already_being_deleted(site: StackSite) -
     assert site.call("DELETE", path).status == 202
     assert site.call("DELETE", f"/servers/{created['second']}").status == 204
     assert site.delete() == "DELETE_COMPLETE"
+
+
+def test_attachment_moves_from_one_nested_stack_to_another(site: StackSite) -> None:
+    attachment = resource(
+        "OS::Cinder::VolumeAttachment",
+        instance_uuid={"get_resource": "server"},
+        volume_id={"get_resource": "disk"},
+    )
+
+    def template(first: int, second: int) -> dict[str, Any]:
+        group = "OS::Heat::ResourceGroup"
+        return template_of(
+            server=server(),
+            disk=DISK,
+            first=resource(group, count=first, resource_def=attachment),
+            second=resource(group, "first", count=second, resource_def=attachment),
+        )
+
+    created = ids(site, site.make(template(1, 0)))
+    assert ids(site, site.change(template(0, 1))) == created
+    path = f"/servers/{created['server']}/os-volume_attachments/{created['disk']}"
+    assert site.call("GET", path).status == 200

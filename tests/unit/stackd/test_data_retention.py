@@ -126,6 +126,7 @@ def run_sequence(site: StackSite, seed: int, steps: int) -> None:
     for step in range(steps):
         is_last = step == steps - 1
         revision = generator.generate(with_faults=not is_last)
+        site.pass_time(1)
         assert site.stack("PUT", site.path(), revision.body).status == 202
         outcome = "finish" if is_last else rng.choice(["finish", "supersede", *CANCELLATIONS])
         if outcome != "finish":
@@ -141,8 +142,10 @@ def run_sequence(site: StackSite, seed: int, steps: int) -> None:
         stack = site.made()
         site.settle()
         assert stack["stack_status"] == "UPDATE_COMPLETE" or not is_last, stack
-        if stack["stack_status"].endswith("_COMPLETE"):
-            applied = generator.revisions[int(stack["description"])]
+        applied = generator.revisions[int(stack["description"])]
+        if stack["stack_status"] == "ROLLBACK_COMPLETE":
+            assert applied.volumes <= set(model.verify())
+        elif stack["stack_status"] == "UPDATE_COMPLETE":
             model.allow_loss_except(applied)
             assert model.verify() == sorted(applied.volumes)
         else:

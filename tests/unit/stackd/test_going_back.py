@@ -38,14 +38,15 @@ def begin(site: StackSite, template: Any) -> None:
 @everywhere
 @pytest.mark.parametrize("last", [1, 2])
 def test_after_one_that_was_stopped(site: StackSite, is_within: bool, last: int) -> None:
-    """Its volume has been in use since."""
+    """Its volume has been in use since. The replaced volume stays until an update succeeds."""
     site.make(version(0, is_within))
+    original = volumes_of(site)
     begin(site, version(1, is_within, slow=slow(50)))
     assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
     held, disks = _write(site, "used"), _disks(site)
     begin(site, version(last, is_within, slow=slow(50), more=slow(50)))
     assert cancel(site, "cancel_update") == "ROLLBACK_COMPLETE"
-    assert (_words(site), volumes_of(site)) == (held, disks)
+    assert (_words(site), volumes_of(site)) == (held, disks | original)
 
 
 @everywhere

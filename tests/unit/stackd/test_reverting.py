@@ -1,0 +1,116 @@
+"""Rolling back or reverting a failed update keeps the original resources."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from tests.compute_site import IMAGE
+from tests.stack_site import StackSite, ask, for_test, resource, slow, template_of
+from tests.unit.stackd.test_going_back import around, begin, everywhere, version
+from tests.unit.stackd.test_instance_updates import instance_group, members
+from tests.unit.stackd.test_restoration import cancel, volumes_of
+from tests.unit.stackd.test_schemas import ids, server
+from tests.unit.stackd.test_snapshots import DISK, _words, _write
+
+MEMBER = "AWS::AutoScaling::Instance"
+
+
+def failing(template: dict[str, Any]) -> dict[str, Any]:
+    """Return `template` with a resource that fails after all others are complete."""
+    resources = template["resources"]
+    return {**template, "resources": {**resources, "bad": for_test(list(resources), fail=True)}}
+
+
+def fail_and_return(site: StackSite, original: Any, changed: Any, *, rolls_back: bool) -> None:
+    stack = site.change(failing(changed), disable_rollback=not rolls_back)
+    assert stack["stack_status"] == ("ROLLBACK_COMPLETE" if rolls_back else "UPDATE_FAILED")
+    assert site.change(original)["stack_status"] == "UPDATE_COMPLETE"
+
+
+@pytest.mark.parametrize("rolls_back", [False, True])
+@pytest.mark.parametrize("policies", [("REPLACE", "IGNORE"), ("IGNORE", "REPLACE")])
+def test_server_survives_a_changed_user_data_policy(
+    site: StackSite, policies: tuple[str, str], rolls_back: bool
+) -> None:
+    original, changed = (
+        template_of(vm=server(user_data=policy, user_data_update_policy=policy))
+        for policy in policies
+    )
+    created = ids(site, site.make(original))
+    fail_and_return(site, original, changed, rolls_back=rolls_back)
+    assert ids(site, site.made()) == created
+
+
+@pytest.mark.parametrize("rolls_back", [False, True])
+@pytest.mark.parametrize("is_rolling", [False, True])
+def test_members_survive_a_changed_rolling_update_policy(
+    site: StackSite, is_rolling: bool, rolls_back: bool
+) -> None:
+    original = instance_group("a", 1, rolling=is_rolling)
+    site.make(original)
+    created = members(site, MEMBER)
+    changed = instance_group("b", 1, rolling=not is_rolling)
+    fail_and_return(site, original, changed, rolls_back=rolls_back)
+    assert members(site, MEMBER) == created
+
+
+def test_rollback_to_a_name_that_no_longer_identifies_the_image(site: StackSite) -> None:
+    def template(image: str) -> dict[str, Any]:
+        return template_of(disk=resource(DISK["type"], size=1, image=image))
+
+    name = ask(site, "GET", f"/image/v2/images/{IMAGE}")["name"]
+    created = ids(site, site.make(template(name)))
+    site.change(failing(template(IMAGE)))
+    duplicate = ask(site, "POST", "/image/v2/images", {"name": name})
+    try:
+        assert ids(site, site.change(template(name))) == created
+    finally:
+        ask(site, "DELETE", f"/image/v2/images/{duplicate['id']}")
+
+
+@everywhere
+def test_rollback_does_not_finish_a_cancelled_deletion(site: StackSite, is_within: bool) -> None:
+    original = version(0, is_within)
+    site.make(original)
+    contents, volumes = _write(site, "used"), volumes_of(site)
+    begin(site, template_of(wait=slow(200), **({"it": around()} if is_within else {})))
+    assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
+    fail_and_return(site, original, original, rolls_back=True)
+    assert (_words(site), volumes_of(site)) == (contents, volumes)
+
+
+def test_scaling_does_not_resume_a_cancelled_update(site: StackSite) -> None:
+    scaling = {
+        "group": resource(
+            "OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=for_test()
+        ),
+        "grow": resource(
+            "OS::Heat::ScalingPolicy",
+            auto_scaling_group_id={"get_resource": "group"},
+            adjustment_type="change_in_capacity",
+            scaling_adjustment=1,
+        ),
+    }
+    site.make(template_of(disk=DISK, **scaling))
+    volumes = volumes_of(site)
+    begin(site, template_of(wait=slow(200), **scaling))
+    assert cancel(site, "cancel_without_rollback") == "UPDATE_FAILED"
+    site.stack("POST", f"{site.path()}/resources/grow/signal", {})
+    assert (site.made()["stack_status"], volumes_of(site)) == ("UPDATE_FAILED", volumes)
+
+
+@pytest.mark.parametrize("hook", ["pre-delete", "post-delete"])
+def test_hook_of_a_dropped_nested_resource_can_be_cleared(site: StackSite, hook: str) -> None:
+    environment = {"resource_registry": {"resources": {"it": {"old": {"hooks": hook}}}}}
+    nested_id = ids(site, site.make(template_of(it=around(old=for_test()))))["it"]
+    body = {"template": template_of(it=around()), "environment": environment}
+    assert site.stack("PUT", site.path(), body).status == 202
+    site.look()
+    path = site.path(site.resources()["it"]["attributes"]["stack_name"])
+    assert path.endswith(nested_id)
+    listed = site.stack("GET", f"{path}/resources").body["resources"]
+    assert [row["resource_name"] for row in listed] == ["old"]
+    assert site.stack("POST", f"{path}/resources/old/signal", {"unset_hook": hook}).status == 200
+    assert site.made()["stack_status"] == "UPDATE_COMPLETE"
