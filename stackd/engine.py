@@ -309,7 +309,10 @@ class Change(Look):
         task = self._task(row)
         live = await drift(design, task, target)
         unchanged = await references.unchanged(task, target, properties)
-        is_same, changes = fate(row, target, properties, unchanged | live, restored)
+        compared = properties
+        if self._stack["action"] == ROLLBACK:
+            compared = kind.rollback_properties(row["properties"], properties)
+        is_same, changes = fate(row, target, compared, unchanged | live, restored)
         if await self._is_held("pre-update", fresh, row):  # changed or not
             return
         if action := design.restricted(name, changes, is_same=is_same):

@@ -243,6 +243,13 @@ class Kind:
             if not _is_same(self.properties.get(name), before.get(name), after.get(name))
         }
 
+    def rollback_properties(
+        self, current: Mapping[str, Any], restored: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """Return the properties that decide whether a rollback to `restored` is done in place."""
+        del current
+        return dict(restored)
+
     def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
         """Return the properties whose changes are stored but not applied in an update to `after`."""
         del after

@@ -193,6 +193,14 @@ class Server(ApiKind):
             found["networks"] = UNSUPPORTED
         return found
 
+    def rollback_properties(
+        self, current: Mapping[str, Any], restored: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """Undo an in-place change in place, even if the restored update policy is REPLACE."""
+        policies = (f"{name}_update_policy" for name in ("image", "flavor", "user_data"))
+        replacing = [policy for policy in policies if restored[policy] == REPLACED]
+        return {**restored, **{policy: current.get(policy, REPLACED) for policy in replacing}}
+
     def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
         """Return `user_data` if its update policy is IGNORE."""
         return ("user_data",) if after["user_data_update_policy"] == IGNORED else ()

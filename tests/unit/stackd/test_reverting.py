@@ -114,3 +114,12 @@ def test_hook_of_a_dropped_nested_resource_can_be_cleared(site: StackSite, hook:
     assert [row["resource_name"] for row in listed] == ["old"]
     assert site.stack("POST", f"{path}/resources/old/signal", {"unset_hook": hook}).status == 200
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
+
+
+def test_a_rollback_does_not_replace_a_server_that_was_resized_in_place(site: StackSite) -> None:
+    """The disk has grown, so the rollback fails. It must not fall back to a replacement."""
+    original = template_of(vm=server(flavor="f1", flavor_update_policy="REPLACE"))
+    before = ids(site, site.make(original, disable_rollback=False))
+    failing = template_of(vm=server(flavor="f2"), bad=for_test("vm", fail=True))
+    assert "a disk cannot shrink" in site.change(failing)["stack_status_reason"]
+    assert ids(site, site.change(template_of(vm=server(flavor="f2")))) == before
