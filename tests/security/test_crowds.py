@@ -181,6 +181,7 @@ def test_a_body_must_come_at_a_least_rate() -> None:
             reader, writer = await ask(port, TRICKLE, "127.0.0.2")
             await until(lambda: any(one.busy for one in server.connections))
             (one,) = server.connections
+            await until(lambda: one.due() < math.inf)  # The handler now waits for the body.
             began = loop.time()
             one.sweep(began + limits.BODY_GRACE_S - 1)
             assert one.due() < began + limits.BODY_GRACE_S + 1
