@@ -24,7 +24,7 @@ from core.rows import Row
 from stackd import exports, going_back, handover, restoration, retirement, snapshots, stacks
 from stackd.cloudformation import change_sets
 from stackd.expressions import Expressions
-from stackd.fault import ODD, TemplateFault
+from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.functions import UNKNOWN
 from stackd.kinds import ignored_changes, references
 from stackd.kinds.kind import IN_PLACE, Kind, NeedsAdmin, Task
@@ -290,7 +290,10 @@ class Change(Look):
             await self._refused(fresh, row, design.without_hidden(error.message))
         except Unavailable as error:
             log.info("%s of %s waits: %s", name, self._stack["name"], error.message)
-        except ODD as error:  # lists and maps in properties are as their users write them
+        except (
+            MALFORMED_VALUE_ERRORS
+        ) as error:  # lists and maps in properties are as their users write them
+            reraise_programming_error(error)
             log.warning("%s of %s: %r", name, self._stack["name"], error)
             await self._refused(fresh, row, f"its properties are not of the form that {target} has")
 
@@ -586,7 +589,8 @@ class Change(Look):
             await self._settle(row, status=FAILED, reason=error.message)
         except Unavailable as error:
             log.info("%s of %s: %s", row["name"], self._stack["name"], error.message)
-        except ODD as error:
+        except MALFORMED_VALUE_ERRORS as error:
+            reraise_programming_error(error)
             log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
             await self._settle(row, status=FAILED, reason="its properties are of no known form")
 
@@ -722,12 +726,16 @@ class Change(Look):
         """What outputs ask for is as it is now that all is there: a server had no outer address yet when it was ready."""
         for name in sorted(design.told & current.keys()):
             row = current[name]
-            with contextlib.suppress(NotFound, Refused, Unavailable, *ODD):
+            try:
                 told = await kind_of(row["kind"], name).tell(self._task(row))
                 if told != row["attributes"]:
                     row["attributes"] = told
                     async with self.writing() as db:
                         await rows.update(db, RESOURCES, row["id"], {"attributes": told})
+            except (NotFound, Refused, Unavailable):
+                continue  # The outputs keep the attributes that were read earlier.
+            except MALFORMED_VALUE_ERRORS as error:
+                reraise_programming_error(error)
         design.know(current[name] for name in design.resources)
 
     async def _complete(self, design: Design) -> None:

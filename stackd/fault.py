@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import logging
+import re
+import traceback
 from http import HTTPStatus
 
 import msgspec
@@ -10,8 +13,45 @@ from core.api.fault import JSON, Fault
 from core.errors import Refused
 from core.http import Response
 
-# what the odd forms of users' own lists and maps end in
-ODD = (ArithmeticError, AttributeError, LookupError, RecursionError, TypeError, ValueError)
+log = logging.getLogger("ringstack.stacks")
+
+# Lists and maps inside properties have no schema, so a malformed one raises a built-in exception.
+# A handler for these must first call `reraise_programming_error`.
+MALFORMED_VALUE_ERRORS = (
+    ArithmeticError,
+    AttributeError,
+    LookupError,
+    RecursionError,
+    TypeError,
+    ValueError,
+)
+LOGGED_FRAMES = 8
+_SIGNATURE_ERROR = re.compile(
+    r"[\w.<>]+\(\) (got an unexpected|got multiple|missing \d+|takes (from )?\d+)"
+    r"|'\w+' object is not callable"
+)
+
+
+class Placeholder:
+    """A stand-in for a template value, such as one that is not known yet."""
+
+
+_TEMPLATE_VALUE_TYPES = (dict, list, tuple, str, bytes, int, float, Placeholder, type(None))
+
+
+def reraise_programming_error(error: Exception) -> None:
+    """Re-raise `error` if no template value can have caused it. Otherwise, log its origin.
+
+    A missing attribute of one of our own objects and a call with the wrong signature are bugs, and
+    must not be reported as template errors. A KeyError can be either, so its stack is logged. The
+    log omits the message, which may contain a hidden parameter.
+    """
+    if isinstance(error, AttributeError) and not isinstance(error.obj, _TEMPLATE_VALUE_TYPES):
+        raise error
+    if isinstance(error, TypeError) and _SIGNATURE_ERROR.match(str(error)):
+        raise error
+    frames = "".join(traceback.format_tb(error.__traceback__, limit=-LOGGED_FRAMES))
+    log.warning("treating %s as a malformed template value:\n%s", type(error).__name__, frames)
 
 
 class TemplateFault(Refused):

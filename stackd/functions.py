@@ -15,7 +15,7 @@ from urllib.parse import quote, urlencode, uses_netloc
 
 import msgspec
 
-from stackd.fault import TemplateFault
+from stackd.fault import Placeholder, TemplateFault
 from stackd.template import nearest
 
 RESULT_CHARS_MAX = 4 << 20  # of all that one value becomes
@@ -27,7 +27,7 @@ DIGESTS: tuple[str, ...] = ("md5", "sha1", "sha224", "sha256", "sha384", "sha512
 DIGESTS += ("sha3_224", "sha3_256", "sha3_384", "sha3_512", "blake2b", "blake2s")
 
 
-class Unknown:
+class Unknown(Placeholder):
     """What will be known when a resource is there."""
 
     def __repr__(self) -> str:
@@ -181,7 +181,7 @@ class Resolver:
         raise TemplateFault("it is no condition", place)
 
 
-class Nothing:
+class Nothing(Placeholder):
     """What `if` leaves out of the list or object around it."""
 
 

@@ -16,7 +16,7 @@ from core import rows
 from core.database import Connection
 from core.rows import Row
 from stackd import stacks
-from stackd.fault import ODD, TemplateFault
+from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.kinds.kind import Task
 from stackd.service import Service
 from stackd.stacks import FAILED, RESOURCES
@@ -59,7 +59,8 @@ class Look:
             except TemplateFault as error:  # an older version took it, perhaps
                 secrets = self._stack["wanted"].get("secrets") or ()
                 await self.give_up(without_secrets(error.message, secrets))
-            except ODD as error:
+            except MALFORMED_VALUE_ERRORS as error:
+                reraise_programming_error(error)
                 log.warning("%s of %s: %r", self._stack["action"], self._stack["id"], error)
                 await self.give_up(f"its template cannot be worked with ({type(error).__name__})")
         except Superseded:

@@ -9,7 +9,7 @@ import msgspec
 
 from core.rows import Row
 from stackd import stacks
-from stackd.fault import ODD, TemplateFault
+from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.functions import RESULT_CHARS_MAX, UNKNOWN, weight
 from stackd.kinds.kind import Task
 from stackd.kinds.nested import Nested
@@ -73,7 +73,10 @@ def within(service: Service, stack: Row, design: Design, name: str) -> tuple[Row
         return inner, Design(
             wanted, stacks.facts_of(inner), evaluate=design.evaluate, unknown=later
         )
-    except (TemplateFault, *ODD):
+    except TemplateFault:
+        return None
+    except MALFORMED_VALUE_ERRORS as error:
+        reraise_programming_error(error)
         return None
 
 

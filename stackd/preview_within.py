@@ -10,7 +10,7 @@ from core.errors import NotFound, Refused
 from core.rows import Row
 from stackd import preview, stacks
 from stackd.expressions import Expressions
-from stackd.fault import ODD
+from stackd.fault import MALFORMED_VALUE_ERRORS, reraise_programming_error
 from stackd.functions import Evaluate, has_unknown
 from stackd.kinds import references
 from stackd.kinds.amazon_stack import AmazonStack
@@ -94,7 +94,9 @@ async def check_update_supported(service: Service, stack: Row) -> None:
         await levels(service, {**stack, "wanted": {**stack["wanted"], "converge": False}}, Room())
     except UnsupportedUpdate:
         raise
-    except (Refused, *ODD) as error:
+    except (Refused, *MALFORMED_VALUE_ERRORS) as error:
+        if not isinstance(error, Refused):
+            reraise_programming_error(error)
         # The size limits of a preview do not apply to an update, and the engine reports every
         # other error on the resource that causes it.
         log.info(

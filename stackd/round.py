@@ -10,7 +10,7 @@ from core import rows
 from core.errors import Refused, Unavailable
 from core.rows import Row
 from stackd import snapshots, stacks
-from stackd.fault import ODD
+from stackd.fault import MALFORMED_VALUE_ERRORS, reraise_programming_error
 from stackd.kinds.kind import NeedsAdmin, Task
 from stackd.kinds.table import is_broken, is_same_type, kind_of
 from stackd.look import Look, failure
@@ -112,7 +112,8 @@ class Round(Look):
             await self._settle(row, status=FAILED, reason=error.message)
         except Unavailable as error:
             log.info("%s of %s: %s", row["name"], self._stack["name"], error.message)
-        except ODD as error:
+        except MALFORMED_VALUE_ERRORS as error:
+            reraise_programming_error(error)
             log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
             await self._settle(row, status=FAILED, reason="its properties are of no known form")
 

@@ -14,7 +14,7 @@ import msgspec
 from core.rows import Row
 from stackd import parameters, restoration
 from stackd.environment import Environment, is_template, merged
-from stackd.fault import ODD, TemplateFault
+from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.functions import (
     NOTHING,
     UNKNOWN,
@@ -455,7 +455,8 @@ class Design:
         except TemplateFault as error:
             self.failures[name] = self.without_hidden(error.message)
             return None
-        except ODD as error:
+        except MALFORMED_VALUE_ERRORS as error:
+            reraise_programming_error(error)
             why = f"it is not of the form that it must have ({error!r})"
             self.failures[name] = self.without_hidden(why)[:255]
             return None

@@ -37,7 +37,13 @@ from stackd.api import hiding, view
 from stackd.api.consoles import with_consoles
 from stackd.api.finding import found, own, whose
 from stackd.check_within import check_all
-from stackd.fault import ODD, StackFault, TemplateFault, invalid
+from stackd.fault import (
+    MALFORMED_VALUE_ERRORS,
+    StackFault,
+    TemplateFault,
+    invalid,
+    reraise_programming_error,
+)
 from stackd.kinds.kind import Task
 from stackd.masking import HIDDEN
 from stackd.outline import NOBODY, Room, outline
@@ -105,7 +111,8 @@ def plainly(handler: Any) -> Any:
     async def answer(call: Call) -> Any:
         try:
             return await handler(call)
-        except ODD as error:
+        except MALFORMED_VALUE_ERRORS as error:
+            reraise_programming_error(error)
             text_ = f"something in it is not of the form that it must have ({type(error).__name__})"
             raise StackFault(400, "StackValidationFailed", text_) from error
 

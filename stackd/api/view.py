@@ -15,7 +15,7 @@ from core.api.route import Handler
 from core.rows import Row
 from stackd import masking, stacks
 from stackd.configs import time_text
-from stackd.fault import ODD, TemplateFault
+from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.kinds.amazon_user import ACCESS_KEY
 from stackd.kinds.kind import own_name
 from stackd.kinds.nested import Nested
@@ -211,5 +211,8 @@ def designed(row: Row) -> Design | None:
     """What a stack is to be; None when its template was never right."""
     try:
         return stacks.design_of(row)
-    except (TemplateFault, *ODD):
+    except TemplateFault:
+        return None
+    except MALFORMED_VALUE_ERRORS as error:
+        reraise_programming_error(error)
         return None

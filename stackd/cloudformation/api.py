@@ -26,7 +26,7 @@ from stackd.api.view import designed, masked, text_of, told
 from stackd.cloudformation import change_sets, view
 from stackd.cloudformation.names import change_set_arn, id_in
 from stackd.expressions import Expressions
-from stackd.fault import ODD, TemplateFault
+from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.languages import parsed
 from stackd.rights import givers, is_closed
 from stackd.service import Service
@@ -149,7 +149,8 @@ class CloudFormation:
             result = await operation.handler(call, asked)
         except TemplateFault as error:
             raise invalid(f"Template error: {error.message}") from None
-        except ODD as error:
+        except MALFORMED_VALUE_ERRORS as error:
+            reraise_programming_error(error)
             raise invalid(
                 f"the request has not the form that it must have ({error!r:.80})"
             ) from error
