@@ -15,9 +15,9 @@ from authd.scope import Scope
 from authd.signers import signer_of
 from core.api.app import Authenticate
 from core.api.fault import Fault, unauthorized
+from core.auth.identity import Identity
 from core.errors import Unavailable
-from core.http import Request
-from core.identity import Identity
+from core.http.server import Request
 
 REMEMBERED_US = (
     60_000_000  # for which a secret is not hashed again; its token is looked at each time

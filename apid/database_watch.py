@@ -10,17 +10,17 @@ import socket
 import sqlalchemy as sa
 
 from computed.tables.host import host as compute_hosts
-from core import process
 from core.api.app import refusal
 from core.api.fault import Fault
 from core.api.server import ApiServer
-from core.database import AWAY, Database
 from core.env import Env
 from core.errors import Unavailable
-from core.http import Request, Response
+from core.http.server import Request, Response
+from core.http.server_certificate import tls_context
 from core.installation import Config
-from core.outage import PROBE_INTERVAL_S
-from core.server_certificate import tls_context
+from core.runtime import daemon
+from core.sql.database import AWAY, Database
+from core.sql.outage import PROBE_INTERVAL_S
 from networkd.serving import HOSTS as NETWORK_HOSTS
 
 log = logging.getLogger("ringstack.apid")
@@ -58,7 +58,7 @@ async def wait_for_database(
     if reason is None:
         return
     log.error("waiting for the database: %s", reason)
-    process.report_waiting(f"the database ({reason})")
+    daemon.report_waiting(f"the database ({reason})")
     server = ApiServer(_respond_unavailable, tls=tls_context(config))
     await server.listen(config.listen, config.api_port, listener=listener and listener.dup())
     try:

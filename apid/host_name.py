@@ -10,9 +10,9 @@ import sqlalchemy as sa
 
 from blockd.service import BACKEND
 from blockd.serving import node_of
-from core import rows
-from core.database import Connection
 from core.errors import Conflict
+from core.sql import rows
+from core.sql.database import Connection
 
 NAMED = {  # table: its column with a host's name
     "block_service": "host",

@@ -9,12 +9,12 @@ from authd.bootstrap import Plan, add_new_services, bootstrap, follow_address
 from blockd.app import PREFIX as VOLUME_PREFIX
 from computed.app import PREFIX as COMPUTE_PREFIX
 from computed.placement.app import PREFIX as PLACEMENT_PREFIX
-from core import keyring as keys
-from core.database import Database
+from core.auth import keyring as keys
+from core.auth.keyring import Keyring
 from core.env import Env
 from core.installation import Config, Installation, Secrets, api_url, object_url
-from core.keyring import Keyring
-from core.trust import Trust
+from core.rpc.mtls import Trust
+from core.sql.database import Database
 from imaged.app import PREFIX as IMAGE_PREFIX
 from meterd.alarms.app import PREFIX as ALARMING_PREFIX
 from meterd.metrics.app import PREFIX as METRIC_PREFIX

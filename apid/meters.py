@@ -12,9 +12,9 @@ from apid.stacks import roles_of
 from authd.authority import Authority
 from authd.doors import door
 from core.api.app import App
-from core.api.local import LocalApps
+from core.api.in_process_client import LocalApps
+from core.auth.policy import Policy
 from core.installation import Config, Installation, api_url
-from core.policy import Policy
 from meterd.accounting.record import Record
 from meterd.alarms import app as alarms
 from meterd.alarms import events

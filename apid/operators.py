@@ -11,9 +11,9 @@ from apid.operate.service import Service
 from authd.authority import Authority
 from authd.doors import door
 from core.api.app import App
-from core.api.local import LocalApps
+from core.api.in_process_client import LocalApps
+from core.auth.policy import Policy
 from core.installation import Config, Installation, api_url
-from core.policy import Policy
 from proxy.store.cluster import Cluster
 
 

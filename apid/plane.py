@@ -19,9 +19,9 @@ from authd.authority import Authority
 from blockd import leftovers
 from computed.console_proxy import ConsoleProxy
 from core.api.app import App
-from core.api.local import LocalApps
-from core.callbacks import Callbacks
+from core.api.in_process_client import LocalApps
 from core.installation import Config, Installation, api_url
+from core.sql.callbacks import Callbacks
 from imaged.image_api import ImageAPI
 from meterd.collection.requests import Requests
 

@@ -11,8 +11,8 @@ from blockd.port import Chunks, Nodes
 from blockd.s3_chunks import S3Chunks
 from blockd.swift_chunks import SwiftChunks
 from computed.outside import Daemons
+from core.auth.service_token import ServiceIdentity
 from core.installation import Config, Installation, near_url
-from core.service_identity import ServiceIdentity
 from meterd.contract import Measures
 from meterd.service import AccountOf
 from volume.port import Volumes

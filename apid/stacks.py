@@ -16,15 +16,15 @@ from authd.doors import door
 from authd.methods import find_user
 from authd.scope import Name
 from authd.signers import signer_of
-from core import rows
 from core.api.app import App
 from core.api.client import Client
-from core.api.local import LocalApps
-from core.database import Connection
+from core.api.in_process_client import LocalApps
+from core.auth.policy import Policy
+from core.auth.service_token import ServiceIdentity, on_behalf
 from core.installation import Config, Installation, api_url, near_url, object_url
 from core.jobs.worker import Worker
-from core.policy import Policy
-from core.service_identity import ServiceIdentity, on_behalf
+from core.sql import rows
+from core.sql.database import Connection
 from stackd.app import (
     PREFIX,
     QUERY_PREFIX,

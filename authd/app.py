@@ -17,11 +17,11 @@ from authd.rules import RULES
 from authd.vault import DIRECTORY, Vault
 from core.api.app import App
 from core.api.route import Route, RouteTable
-from core.database import Database, migrate
+from core.auth.keyring import Keyring
+from core.auth.policy import Policy
+from core.auth.revocation import RevocationList
 from core.env import Env
-from core.keyring import Keyring
-from core.policy import Policy
-from core.revocation import RevocationList
+from core.sql.database import Database, migrate
 
 PREFIX = "/identity"
 TYPE = "identity"

@@ -11,12 +11,12 @@ import sqlalchemy as sa
 from authd import grants, revocations
 from authd.tables import application_credential as tables
 from authd.tables import role
-from core import rows
-from core.access_rules import type_of
 from core.api.fault import conflict, forbidden, not_found
-from core.database import Connection
-from core.revocation import APPLICATION_CREDENTIAL, USER
-from core.rows import Row
+from core.auth.access_rules import type_of
+from core.auth.revocation import APPLICATION_CREDENTIAL, USER
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = tables.application_credential
 ROLES = tables.application_credential_role

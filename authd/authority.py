@@ -9,11 +9,11 @@ from authd.oidc import OpenIdConnect
 from authd.password import Hasher
 from authd.settings import Settings
 from authd.vault import Vault
-from core.database import Database
+from core.auth.keyring import Keyring
+from core.auth.policy import Policy
+from core.auth.revocation import RevocationList
 from core.env import Env
-from core.keyring import Keyring
-from core.policy import Policy
-from core.revocation import RevocationList
+from core.sql.database import Database
 
 TOKEN_LIFE_S = 3600
 TREE_DEPTH_MAX = 5

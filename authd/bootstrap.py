@@ -17,8 +17,8 @@ import sqlalchemy as sa
 from authd import credentials, domains, grants, projects, roles, users
 from authd.authority import Authority
 from authd.tables import catalog, project
-from core import rows
-from core.database import Connection
+from core.sql import rows
+from core.sql.database import Connection
 
 # Each implies the next.
 PERSONAS = ("admin", "manager", "member", "reader")

@@ -7,9 +7,9 @@ from typing import Any
 
 from authd import endpoint_filters
 from authd.tables import catalog
-from core import rows
-from core.database import Connection
-from core.identity import Identity
+from core.auth.identity import Identity
+from core.sql import rows
+from core.sql.database import Connection
 
 VARIABLE = re.compile(r"[$%]\(([a-z_]+)\)s")
 

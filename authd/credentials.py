@@ -12,11 +12,11 @@ import sqlalchemy as sa
 from authd import revocations
 from authd.tables import credential
 from authd.vault import Vault
-from core import rows
 from core.api.fault import bad_request, conflict, forbidden, not_found
-from core.database import Connection
-from core.revocation import CREDENTIAL, USER
-from core.rows import Row
+from core.auth.revocation import CREDENTIAL, USER
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = credential.credential
 OF_USER_MAX = 500

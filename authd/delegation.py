@@ -6,7 +6,7 @@ Whoever got less than a user has must not make of it what outlives or exceeds th
 from __future__ import annotations
 
 from core.api.fault import forbidden
-from core.identity import Identity
+from core.auth.identity import Identity
 
 DELEGATED = frozenset({"application_credential", "ec2credential", "oauth1", "s3"})
 

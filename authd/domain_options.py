@@ -14,9 +14,9 @@ import sqlalchemy as sa
 
 from authd.tables.domain_option import domain_option
 from authd.vault import Vault
-from core import rows
 from core.api.fault import forbidden, not_found
-from core.database import Connection
+from core.sql import rows
+from core.sql.database import Connection
 
 TABLE = domain_option
 Options = dict[str, dict[str, Any]]

@@ -7,11 +7,11 @@ import sqlalchemy as sa
 from authd import revocations
 from authd import trusts as lent
 from authd.tables import assignment, credential, group, limit, project, role, trust, user
-from core import rows
 from core.api.fault import conflict, forbidden, not_found
-from core.database import Connection, changed
-from core.revocation import DOMAIN
-from core.rows import Row
+from core.auth.revocation import DOMAIN
+from core.sql import rows
+from core.sql.database import Connection, changed
+from core.sql.rows import Row
 
 DEFAULT = "default"
 TABLE = project.project

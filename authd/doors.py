@@ -7,14 +7,14 @@ from __future__ import annotations
 
 from authd.authority import Authority
 from authd.tokens import access_rules_of
-from core.access_rules import AccessRule, permits
 from core.api.app import Authenticate
 from core.api.fault import unauthorized
-from core.authenticator import Authenticator
+from core.auth.access_rules import AccessRule, permits
+from core.auth.authenticator import Authenticator
+from core.auth.identity import Identity
 from core.errors import Refused
-from core.http import Request
-from core.identity import Identity
-from core.service_calls import caller_of
+from core.http.server import Request
+from core.rpc.service_server import caller_of
 
 CREDENTIALS_MAX = 10_000
 # A token can always be looked at, whatever its rules say (Keystone's middleware has the same exception): programs read their own

@@ -5,10 +5,10 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.tables import catalog, endpoint_filter, project
-from core import rows
 from core.api.fault import conflict, not_found
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 GROUPS = endpoint_filter.endpoint_group
 ENDPOINT_LINKS = endpoint_filter.project_endpoint

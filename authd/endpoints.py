@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from authd import catalog as catalogs
 from authd.tables import catalog, policy
-from core import rows
 from core.api.fault import bad_request, not_found
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = catalog.endpoint
 # What may stand in an address, see `authd.catalog`.

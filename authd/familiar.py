@@ -10,7 +10,7 @@ from __future__ import annotations
 from ipaddress import IPv6Address, IPv6Network
 from typing import NamedTuple
 
-from core.rows import Row
+from core.sql.rows import Row
 
 KEPT_MAX = 10_000
 HALF_BITS = 64

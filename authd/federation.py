@@ -10,10 +10,10 @@ from authd.mapping import Mapped, MappedUser, claims_of, map_claims
 from authd.proof import Proof
 from authd.tables import federation
 from authd.tables.group import group
-from core import rows
 from core.api.fault import not_found, unauthorized
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 PROVIDERS = federation.identity_provider
 PROTOCOLS = federation.protocol

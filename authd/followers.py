@@ -14,10 +14,10 @@ import msgspec
 
 from authd import revocations
 from authd.authority import Authority
-from core import identity_wire as wire
+from core.auth import identity_wire as wire
 from core.errors import Refused, Unavailable
-from core.frame import Frame
-from core.link import FrameHandler, FrameServer, ServerConnection
+from core.rpc.frame import Frame
+from core.rpc.link import FrameHandler, FrameServer, ServerConnection
 
 log = logging.getLogger("ringstack.authd")
 

@@ -12,11 +12,11 @@ import sqlalchemy as sa
 
 from authd import projects, revocations
 from authd.tables import assignment, group, project, role
-from core import rows
 from core.api.fault import not_found
-from core.database import Connection
-from core.revocation import GRANT, USER
-from core.rows import Row
+from core.auth.revocation import GRANT, USER
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = assignment.assignment
 MEMBERSHIP = group.membership

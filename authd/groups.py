@@ -6,11 +6,11 @@ import sqlalchemy as sa
 
 from authd import revocations
 from authd.tables import assignment, group, user
-from core import rows
 from core.api.fault import conflict, not_found
-from core.database import Connection
-from core.revocation import USER
-from core.rows import Row
+from core.auth.revocation import USER
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = group.group
 MEMBERSHIP = group.membership

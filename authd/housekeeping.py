@@ -9,8 +9,8 @@ import sqlalchemy as sa
 
 from authd import revocations
 from authd.authority import Authority
+from core.auth.identity_wire import REVOCATION_KEPT_US
 from core.errors import Unavailable
-from core.identity_wire import REVOCATION_KEPT_US
 
 log = logging.getLogger("ringstack.authd")
 

@@ -6,10 +6,10 @@ import sqlalchemy as sa
 
 from authd import limit_models
 from authd.tables import catalog, limit, project
-from core import rows
 from core.api.fault import bad_request, conflict, forbidden, not_found
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 REGISTERED = limit.registered_limit
 LIMITS = limit.limit

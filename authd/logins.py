@@ -15,10 +15,10 @@ from authd.domains import DEFAULT
 from authd.familiar import Asker
 from authd.settings import Settings
 from authd.tables.project import project
-from core import rows
 from core.api.fault import unauthorized
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 
 async def check(

@@ -11,10 +11,10 @@ from authd.domains import DEFAULT
 from authd.followers import LookUp
 from authd.scope import Name, Scope
 from authd.signers import holder_of
-from core import identity_wire as wire
-from core import rows
 from core.api.fault import Fault, unauthorized
+from core.auth import identity_wire as wire
 from core.errors import Unavailable
+from core.sql import rows
 
 
 class LookUps:

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from core.api.fault import bad_request, unauthorized
-from core.api.shape import Shape, array, boolean, choice, text
+from core.api.schema import Shape, array, boolean, choice, text
 
 PLACE = re.compile(r"\{(\d{1,2})\}")
 PATTERN_CHARS_MAX = 512

@@ -14,13 +14,13 @@ from authd.familiar import asker_of
 from authd.proof import Proof
 from authd.scope import Name, name_of
 from authd.tables import application_credential as application_credential_tables
-from core import rows
 from core.api.fault import bad_request, forbidden, not_found, unauthorized
-from core.authenticator import Authenticator
-from core.database import Connection
+from core.auth.authenticator import Authenticator
+from core.auth.identity import Identity
 from core.errors import Refused
-from core.identity import Identity
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 PASSWORD_CHARS_MAX = 4096
 

@@ -20,7 +20,7 @@ import msgspec
 from core.api.fault import Fault, unauthorized
 from core.env import Env
 from core.errors import Corrupt, Unavailable
-from core.outside import OutsideClient
+from core.http.external_client import OutsideClient
 
 if TYPE_CHECKING:
     import jwt  # imported when somebody comes with a token of a provider: most clouds have none

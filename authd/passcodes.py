@@ -11,9 +11,9 @@ from collections.abc import Collection
 
 from authd.tables.passcode import passcode
 from authd.totp import matching_window
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = passcode
 TRIES = 5

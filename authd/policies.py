@@ -6,10 +6,10 @@ import sqlalchemy as sa
 
 from authd import regions
 from authd.tables import catalog, policy
-from core import rows
 from core.api.fault import not_found
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = policy.policy
 LINKS = policy.policy_association

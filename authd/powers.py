@@ -13,11 +13,11 @@ import sqlalchemy as sa
 
 from authd import grants, projects
 from authd.tables import role, trust
-from core import rows
 from core.api.call import Call
 from core.api.fault import forbidden
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 RULE = "identity:change_holder"
 GRANTED = sa.select(

@@ -8,11 +8,11 @@ from authd import credentials, domains, limits, revocations, trusts
 from authd.accounts import members
 from authd.authority import TREE_DEPTH_MAX
 from authd.tables import assignment, project, user
-from core import rows
 from core.api.fault import bad_request, conflict, forbidden, not_found
-from core.database import Connection, changed
-from core.revocation import PROJECT
-from core.rows import Row
+from core.auth.revocation import PROJECT
+from core.sql import rows
+from core.sql.database import Connection, changed
+from core.sql.rows import Row
 
 TABLE = project.project
 

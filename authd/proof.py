@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import NamedTuple
 
 from core.api.fault import unauthorized
-from core.rows import Row
+from core.sql.rows import Row
 
 
 class Proof(NamedTuple):

@@ -8,9 +8,9 @@ import sqlalchemy as sa
 
 from authd import grants, projects
 from authd.tables.role import role
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = grants.TABLE
 

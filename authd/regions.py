@@ -5,10 +5,10 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.tables import catalog, limit
-from core import rows
 from core.api.fault import bad_request, conflict, forbidden, not_found
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = catalog.region
 

@@ -5,10 +5,8 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.tables.revocation import revocation
-from core import rows
-from core.database import Connection, Database
-from core.identity import Identity
-from core.revocation import (
+from core.auth.identity import Identity
+from core.auth.revocation import (
     APPLICATION_CREDENTIAL,
     KINDS,
     TRUST,
@@ -16,10 +14,12 @@ from core.revocation import (
     Revocation,
     RevocationList,
 )
+from core.sql import rows
+from core.sql.database import Connection, Database
 
 BATCH = 1000
 PARTS_MAX = 1000  # every service remembers each for a day
-Mark = tuple[str, str]  # see core/revocation.py
+Mark = tuple[str, str]  # see core/auth/revocation.py
 AFTER = (  # asked after each transaction
     sa.select(*(revocation.c[name] for name in Revocation._fields))
     .where(revocation.c.number > sa.bindparam("after"))

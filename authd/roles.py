@@ -6,11 +6,11 @@ import sqlalchemy as sa
 
 from authd import revocations, trusts
 from authd.tables import role
-from core import rows
 from core.api.fault import conflict, forbidden, not_found
-from core.database import Connection
-from core.revocation import ROLE
-from core.rows import Row
+from core.auth.revocation import ROLE
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = role.role
 IMPLIED = role.implied_role

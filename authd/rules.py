@@ -6,8 +6,8 @@ same here. `"X:%(target.…)s"` compares an attribute of the caller with one of 
 
 from __future__ import annotations
 
-from core.policy import Rule
-from core.service_identity import MACHINE_ID, USER_ID
+from core.auth.policy import Rule
+from core.auth.service_token import MACHINE_ID, USER_ID
 
 ALL = ("system", "domain", "project")
 SYSTEM_OR_PROJECT = ("system", "project")

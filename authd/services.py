@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from authd.tables import catalog, limit, policy
-from core import rows
 from core.api.fault import forbidden, not_found
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = catalog.service
 

@@ -16,12 +16,12 @@ from authd.proof import Proof
 from authd.scope import Name, Scope
 from authd.tables.application_credential import application_credential
 from authd.tables.project import project
-from core import rows
 from core.api.fault import Fault
-from core.database import Connection
-from core.identity import Identity
-from core.identity_wire import KeyReply
-from core.rows import Row
+from core.auth.identity import Identity
+from core.auth.identity_wire import KeyReply
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 INACTIVE = "Inactive"
 STATUS = "status"  # in a credential's `extra`; what is not inactive is active

@@ -7,10 +7,10 @@ from collections.abc import Collection, Mapping, Sequence
 import sqlalchemy as sa
 
 from authd.tables import project
-from core import rows
 from core.api.fault import bad_request, not_found
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = project.project_tag
 COUNT_MAX = 80

@@ -17,12 +17,12 @@ from authd.tables.application_credential import (
 from authd.tables.federation import service_provider
 from authd.tables.trust import trust, trust_role
 from authd.times import instant, instant_or_none
-from core import rows
 from core.api.fault import forbidden, not_found, unauthorized
-from core.bearer import NONCE_BYTES, audit_text, seal
-from core.database import Connection
-from core.identity import Identity
-from core.rows import Row
+from core.auth.identity import Identity
+from core.auth.token import NONCE_BYTES, audit_text, seal
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 
 async def identity_for(

@@ -7,8 +7,8 @@ import sqlalchemy as sa
 from authd.authority import Authority
 from authd.proof import Proof
 from authd.tables.trust import trust
-from core import rows
 from core.api.fault import forbidden, not_found
+from core.sql import rows
 
 
 async def with_trust(authority: Authority, proof: Proof, trust_id: str) -> Proof:

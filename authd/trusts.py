@@ -8,11 +8,11 @@ import sqlalchemy as sa
 
 from authd import revocations
 from authd.tables import role, trust, user
-from core import rows
 from core.api.fault import forbidden, not_found
-from core.database import Connection
-from core.revocation import TRUST, USER
-from core.rows import Row
+from core.auth.revocation import TRUST, USER
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = trust.trust
 ROLES = trust.trust_role

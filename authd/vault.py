@@ -1,6 +1,6 @@
 """Encryption of what must be given back in clear (EC2 secrets, TOTP seeds): AES-256-GCM under keys of its own.
 
-Keys are files like those of tokens (`core.keyring`), in `DATA/keys/credential`. A sealed blob is bound to the id of
+Keys are files like those of tokens (`core.auth.keyring`), in `DATA/keys/credential`. A sealed blob is bound to the id of
 its credential: moved to another row it does not open.
 """
 
@@ -10,11 +10,11 @@ from pathlib import Path
 
 from cryptography.exceptions import InvalidTag
 
-from core import keyring as keys
-from core.bearer import NONCE_BYTES, PRINT_BYTES
+from core.auth import keyring as keys
+from core.auth.keyring import Keyring
+from core.auth.token import NONCE_BYTES, PRINT_BYTES
 from core.env import Env
 from core.errors import Corrupt
-from core.keyring import Keyring
 
 DIRECTORY = "credential"
 _DOMAIN = b"ringstack credential 1/"

@@ -27,14 +27,14 @@ from computed.port import Capacity
 from computed.rules import RULES
 from computed.service import Service
 from computed.tables import provider as providers
-from core.bearer import audit_text
-from core.database import Connection, Database
-from core.http import Request, Response
-from core.identity import Identity
-from core.policy import Policy
-from core.process import collect_rarely
+from core.auth.identity import Identity
+from core.auth.policy import Policy
+from core.auth.token import audit_text
+from core.http.server import Request, Response
 from core.real import RealEnv
-from core.rows import Row, insert, update
+from core.runtime.daemon import collect_rarely
+from core.sql.database import Connection, Database
+from core.sql.rows import Row, insert, update
 from networkd.port_api import PortAPI
 
 ROUNDS = 200

@@ -19,12 +19,12 @@ from bench.connection import Answer, Failed, Pool
 from bench.load import Tally, run
 from bench.processes import cpu_seconds, memory_bytes
 from bench.quantile import percentiles_ms
-from core.authenticator import Authenticator
-from core.bearer import NONCE_BYTES, key_of, seal
+from core.auth.authenticator import Authenticator
+from core.auth.identity import Identity
+from core.auth.keyring import Keyring
+from core.auth.revocation import USER, Revocation, RevocationList
+from core.auth.token import NONCE_BYTES, key_of, seal
 from core.env import Env
-from core.identity import Identity
-from core.keyring import Keyring
-from core.revocation import USER, Revocation, RevocationList
 
 OFFLINE_COUNT = 40_000
 REVOCATIONS = 1_000

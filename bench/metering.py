@@ -33,11 +33,11 @@ from computed.agent.meters import open_meters
 from computed.agent.readings import DISK_METERS, INTERFACE_METERS, MEMORY_METERS, Statistics
 from computed.rules import RULES
 from computed.service import Service
-from core.database import Database
+from core.auth.policy import Policy
 from core.installation import Installation
-from core.policy import Policy
 from core.real import RealEnv
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
+from core.sql.database import Database
 from networkd.port import tap_name
 
 SIZE = 4 * KIB

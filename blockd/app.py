@@ -16,9 +16,9 @@ from blockd.worker import worker_of
 from core.api.app import App, Authenticate, Dialect
 from core.api.fault import Fault
 from core.api.route import Route, RouteTable
-from core.callbacks import Event
-from core.database import migrate
-from core.http import Request, Response
+from core.http.server import Request, Response
+from core.sql.callbacks import Event
+from core.sql.database import migrate
 
 __all__ = ["PREFIX", "make_app", "prepare", "routes_of", "worker_of"]
 

@@ -15,13 +15,13 @@ from blockd.port import ExportInfo, Limits
 from blockd.service import Service
 from blockd.states import RESTING, AttachmentEvent, VolumeEvent
 from blockd.tables import attachment
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import Fault, bad_request
-from core.callbacks import Event
-from core.database import Connection
 from core.errors import Unavailable
-from core.rows import Row
+from core.sql import rows
+from core.sql.callbacks import Event
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = attachment.attachment
 ATTACH_S = 3600  # how long a client may take between saying that it will attach and doing so

@@ -9,11 +9,11 @@ from blockd.fault import absent
 from blockd.service import Service
 from blockd.states import BackupEvent, VolumeEvent
 from blockd.tables import backup
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import bad_request
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = backup.backup
 DEADLINE_S = 86_400

@@ -15,10 +15,10 @@ from blockd.host import Host
 from blockd.port import ExportInfo, ExportRow, Limits
 from core.env import Env
 from core.errors import Full, RingstackError, Unavailable
-from core.failure import Failure, error_of, failure_of
-from core.frame import Frame
-from core.link import FrameServer, Link, ServerConnection
-from core.trust import Trust
+from core.rpc.frame import Frame
+from core.rpc.link import FrameServer, Link, ServerConnection
+from core.rpc.mtls import Trust
+from core.rpc.wire_error import Failure, error_of, failure_of
 
 log = logging.getLogger("ringstack.block")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import msgspec
 
 from core.api.fault import JSON, Fault
-from core.http import Response
+from core.http.server import Response
 
 NAMES = {
     400: "badRequest",

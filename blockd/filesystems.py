@@ -15,8 +15,8 @@ from contextlib import suppress
 import msgspec
 
 from blockd.copying import COPY, PIECE_BYTES, WrittenSince, last_writer
-from core import command
 from core.errors import Refused, failure_reason
+from core.runtime import command
 from volume.port import BLOCK_BYTES, Volumes
 
 MIB = 1 << 20

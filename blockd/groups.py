@@ -8,11 +8,11 @@ from blockd import snapshots, volume_types, volumes
 from blockd.fault import absent
 from blockd.service import Service
 from blockd.tables import group
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import bad_request, conflict
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = group.group
 TYPES = group.group_type

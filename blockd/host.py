@@ -26,9 +26,9 @@ from blockd.port import ExportInfo, ExportRow
 from blockd.relay import Relay
 from blockd.spool import Spool, SpooledDisk, resume, spool_root
 from blockd.wire import OpenCall, RelayCall
+from core.checksummed_json import with_sum, without_sum
 from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
 from core.real import write_durably
-from core.summed import with_sum, without_sum
 from volume.port import Disk, Overtaken, Taken, Told, VolumeInfo, Volumes
 
 log = logging.getLogger("ringstack.block")

@@ -14,11 +14,11 @@ from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 LIMIT_MAX = 1000
 OFFSET_MAX = 2**31 - 1

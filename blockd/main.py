@@ -13,11 +13,11 @@ from pathlib import Path
 from blockd.calls import Calls
 from blockd.host import Host
 from blockd.nbd.server import NbdServer, Tls, tls_of
-from core import process
 from core.installation import Installation, binding_of, reach_of
-from core.metrics import Metrics
+from core.observability.metrics import Metrics
 from core.real import RealEnv, make_directory, write_durably
-from core.trust import Trust
+from core.rpc.mtls import Trust
+from core.runtime import daemon
 from proxy.connect import connect
 from proxy.store.verbs import ClusterStore
 from volume.library import volumes_on
@@ -52,12 +52,10 @@ async def serve(data: Path) -> None:
     calls = Calls(env, secrets.cluster_key, host)
     await calls.frames.listen(installation.block_socket)
     await cluster.wait_up(CONNECT_S)
-    metrics_port = await process.serve_metrics(
-        Metrics(lambda: {"block_exports": len(server.names)})
-    )
-    process.report_ready({"nbd": host.port, "metrics": metrics_port})
+    metrics_port = await daemon.serve_metrics(Metrics(lambda: {"block_exports": len(server.names)}))
+    daemon.report_ready({"nbd": host.port, "metrics": metrics_port})
     tasks = [asyncio.create_task(host.restore()), asyncio.create_task(host.watch())]
-    await process.until_told(asyncio.Event())
+    await daemon.until_told(asyncio.Event())
     for task in tasks:
         task.cancel()
     calls.frames.close()
@@ -89,7 +87,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="blockd")
     parser.add_argument("--data", type=Path, required=True)
     arguments = parser.parse_args()
-    process.run(lambda: serve(arguments.data))
+    daemon.run(lambda: serve(arguments.data))
 
 
 if __name__ == "__main__":

@@ -16,12 +16,12 @@ from blockd.service import GIB, Service
 from blockd.sight import own_project
 from blockd.states import USABLE
 from blockd.tables import unmanaged
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import Fault, bad_request
-from core.database import Connection, changed, happened
 from core.errors import NotFound
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection, changed, happened
+from core.sql.rows import Row
 from volume.port import SnapshotInfo, VolumeInfo
 
 TABLE = unmanaged.unmanaged

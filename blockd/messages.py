@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from blockd.service import Service
 from blockd.tables import message
-from core import rows
-from core.database import Connection
-from core.rows import Row
-from core.service_identity import USER_ID
+from core.auth.service_token import USER_ID
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = message.message
 KEPT_US = 30 * 86_400 * 1_000_000

@@ -14,14 +14,14 @@ from blockd import snapshots, volumes, work
 from blockd.making import COPY_S
 from blockd.service import Service
 from blockd.tables import unmanaged
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import bad_request
-from core.database import Connection
+from core.auth.service_token import is_service
 from core.errors import NotFound, Unavailable
 from core.jobs.attempt import confirm
-from core.rows import Row
-from core.service_identity import is_service
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 CHANGE_S = 600
 ENGINE = ("engine_id", "engine_snapshot_id")

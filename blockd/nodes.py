@@ -6,8 +6,8 @@ from blockd.calls import DaemonExports
 from core.env import Env
 from core.errors import NotFound
 from core.installation import Installation
-from core.roster import Member
-from core.trust import Trust
+from core.rpc.membership import Member
+from core.rpc.mtls import Trust
 
 
 class DaemonNodes:

@@ -12,8 +12,8 @@ import sqlalchemy as sa
 
 from blockd.fault import over_quota
 from blockd.tables import backup, group, quota, snapshot, volume, volume_type, work
-from core import rows
-from core.database import Connection
+from core.sql import rows
+from core.sql.database import Connection
 
 LIMITS = quota.quota
 CLASSES = quota.quota_class

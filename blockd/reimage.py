@@ -9,12 +9,12 @@ from __future__ import annotations
 from blockd import making, volumes, work
 from blockd.service import Service
 from blockd.states import VolumeEvent
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import bad_request
-from core.database import Connection
 from core.jobs.queue import LEASE_US, SECOND_US
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged.image_api import Image
 
 KIND = "volume.reimage"

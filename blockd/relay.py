@@ -15,8 +15,8 @@ from blockd.nbd import wire
 from blockd.nbd.negotiation import Negotiation
 from blockd.nbd.psk import PskClient
 from core.errors import Corrupt
-from core.link import remove_socket, short_path
 from core.real import leave_to_owner, make_directory
+from core.rpc.link import remove_socket, short_path
 
 log = logging.getLogger("ringstack.block")
 

@@ -12,14 +12,14 @@ from blockd import names, snapshots, volumes, work
 from blockd.service import Service
 from blockd.sight import about
 from blockd.states import SnapshotEvent, VolumeEvent
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import bad_request
-from core.callbacks import Event
-from core.database import Connection
+from core.auth.service_token import is_service
 from core.errors import Refused
-from core.rows import Row
-from core.service_identity import is_service
+from core.sql import rows
+from core.sql.callbacks import Event
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.block")
 

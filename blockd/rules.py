@@ -6,7 +6,7 @@ personas: administrators, members of the project and readers of it. `%(project_i
 
 from __future__ import annotations
 
-from core.policy import Rule
+from core.auth.policy import Rule
 
 ADMIN = "rule:admin_api"
 MEMBER = "rule:xena_system_admin_or_project_member"

@@ -7,10 +7,10 @@ from lxml import etree
 from blockd.settings import BackupTarget
 from blockd.swift_chunks import check
 from core.api.client import Reply
+from core.auth.s3_signature import Account, headers_for, path_of, query_of
 from core.env import Env
 from core.errors import Unavailable
-from core.outside import OutsideClient
-from core.s3_signature import Account, headers_for, path_of, query_of
+from core.http.external_client import OutsideClient
 
 NAMES_MAX = 1000
 PARSER_OPTIONS = {"resolve_entities": False, "no_network": True, "load_dtd": False}

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 
 from blockd.port import Chunks, Nodes
 from core.api.app import uuid_text
-from core.callbacks import Callbacks
-from core.database import Database
+from core.auth.policy import Policy
 from core.env import Env
-from core.policy import Policy
+from core.sql.callbacks import Callbacks
+from core.sql.database import Database
 from imaged.image_api import ImageAPI
 from volume.port import Volumes
 

@@ -19,9 +19,9 @@ from blockd.service import Service
 from blockd.states import AttachmentEvent
 from blockd.tables.attachment import attachment as attachment_table
 from blockd.tables.volume import volume as volume_table
-from core import rows
 from core.errors import Conflict, NotFound, Unavailable
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.block")
 

@@ -7,11 +7,11 @@ import re
 import sqlalchemy as sa
 
 from blockd.fault import absent
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import Fault
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 PROJECT = re.compile(r"[A-Za-z0-9_-]{1,64}")
 

@@ -10,12 +10,12 @@ from blockd.fault import absent, wrong_status
 from blockd.service import Service
 from blockd.states import USABLE, SnapshotEvent
 from blockd.tables import snapshot
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import bad_request
-from core.database import Connection, changed, happened
-from core.rows import Row
-from core.service_identity import is_service
+from core.auth.service_token import is_service
+from core.sql import rows
+from core.sql.database import Connection, changed, happened
+from core.sql.rows import Row
 
 TABLE = snapshot.snapshot
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from enum import Enum
 
-from core.states import step
+from core.sql.states import step
 
 AT_REST = "at rest"
 RESTING = ("available", "reserved", "attaching", "detaching", "in-use")

@@ -5,8 +5,8 @@ from __future__ import annotations
 from urllib.parse import quote
 
 from core.api.client import Client, Reply
+from core.auth.service_token import PROJECT_ID, ServiceIdentity
 from core.errors import Conflict, NotFound, Refused, Unavailable
-from core.service_identity import PROJECT_ID, ServiceIdentity
 
 ACCOUNT = f"/v1/AUTH_{PROJECT_ID}"
 NAMES_MAX = 1000

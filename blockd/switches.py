@@ -5,8 +5,8 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from blockd.tables import service
-from core import rows
-from core.database import Connection
+from core.sql import rows
+from core.sql.database import Connection
 
 TABLE = service.service
 BACKUP, VOLUME = "cinder-backup", "cinder-volume"

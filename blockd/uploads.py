@@ -13,13 +13,13 @@ from blockd.service import Service
 from blockd.sight import about
 from blockd.states import USABLE, VolumeEvent
 from blockd.times import instant_or_none
-from core import rows
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
-from core.database import Connection
 from core.errors import Refused
 from core.image_attributes import new_image
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 DISK_FORMATS = ("raw", "vmdk", "vdi", "qcow2", "vhd", "vhdx", "ploop", "iso", "ami", "ari", "aki")
 CONTAINER_FORMATS = ("ami", "ari", "aki", "bare", "ovf", "ova", "docker", "compressed")

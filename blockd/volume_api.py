@@ -29,12 +29,12 @@ from blockd.filesystems import Filesystem
 from blockd.service import Service
 from blockd.sight import about, allowed, own_project, visible
 from blockd.states import RESTING, SnapshotEvent, VolumeEvent
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import refusals
-from core.database import Connection
 from core.errors import Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged.image_api import Location
 
 log = logging.getLogger("ringstack.block")

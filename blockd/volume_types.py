@@ -14,11 +14,11 @@ from blockd.fault import absent
 from blockd.port import Limits
 from blockd.service import BACKEND, Service
 from blockd.tables import volume, volume_type
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import conflict
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = volume_type.volume_type
 ACCESS = volume_type.access

@@ -10,9 +10,9 @@ from blockd.fault import absent, wrong_status
 from blockd.service import Service
 from blockd.states import AT_REST, VolumeEvent, resting
 from blockd.tables import attachment, snapshot, transfer, volume
-from core import rows
-from core.database import Connection, changed, happened
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection, changed, happened
+from core.sql.rows import Row
 
 TABLE = volume.volume
 ACCOUNTED = frozenset({"project_id", "size", "volume_type_id"})  # who pays for what

@@ -1,6 +1,6 @@
-"""Calls to the block daemon of a node, over the frames of `core.link`. Pure.
+"""Calls to the block daemon of a node, over the frames of `core.rpc.link`. Pure.
 
-Heads are msgpack. Every verb may be repeated. Failures are those of `core.failure`.
+Heads are msgpack. Every verb may be repeated. Failures are those of `core.rpc.wire_error`.
 """
 
 from __future__ import annotations

@@ -9,15 +9,15 @@ import sqlalchemy as sa
 
 from blockd.service import Service
 from blockd.tables import work
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import conflict
-from core.database import Connection, after_commit
+from core.auth.service_token import is_service
 from core.errors import Unavailable
-from core.fair_lock import ASKER
 from core.jobs.queue import FOLLOW_S, Job, JobQueue, Requester
-from core.rows import Row
-from core.service_identity import is_service
+from core.sql import rows
+from core.sql.database import Connection, after_commit
+from core.sql.fair_lock import ASKER
+from core.sql.rows import Row
 
 TABLE = work.work
 CREATE, COPY = "volume.create", "volume.copy"  # of a volume: without copying bytes, and with it

@@ -165,7 +165,7 @@ def daemon_pids(installation: Installation, name: str) -> list[int]:
     """The processes of a daemon of a running cloud."""
     import msgspec
 
-    from core.daemon_state import DaemonState
+    from core.runtime.daemon_state import DaemonState
 
     states = msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
     return [state.pid for state in states if state.name == name]

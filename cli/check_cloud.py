@@ -21,7 +21,7 @@ from cli.options import data_option, json_option
 from core.errors import Conflict
 from core.installation import Installation
 from core.real import RealEnv
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
 
 AGAIN_S = 6.0  # hosts report every four seconds
 ANSWER_S = 600.0

@@ -23,10 +23,10 @@ from cli import guests
 from cli.check_cloud import compared
 from cli.install import install
 from cli.up import free_port, start
-from core.database import Database
 from core.installation import CONFIG, SECRETS, Installation
-from core.parent import PARENT
 from core.real import FAULTS_FILE, FaultsWanted
+from core.runtime.parent_death import PARENT
+from core.sql.database import Database
 from sim.live_nemesis import KILL, PAUSE, LiveNemesis
 
 if TYPE_CHECKING:

@@ -17,13 +17,13 @@ from apid.operate.findings import ANSWER_S, Finding, of_cloud, serves
 from apid.operate.processes import processes
 from cli import guests
 from cli.options import data_option
+from core.auth.keyring import Keyring
+from core.auth.service_token import ServiceIdentity
 from core.env import Env
 from core.errors import RingstackError
 from core.installation import Installation
-from core.keyring import Keyring
 from core.real import RealEnv
-from core.service_identity import ServiceIdentity
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
 from networkd.agent import needs
 
 OPEN_FILES_MIN = 4096

@@ -16,7 +16,7 @@ from cli import guests
 from cli.options import data_option
 from core.errors import Unavailable
 from core.installation import Installation
-from core.namespace import host_namespace, named
+from core.runtime.netns import host_namespace, named
 
 STOP_TIMEOUT_S = 150.0
 TELL_S = 3.0

@@ -8,10 +8,10 @@ import secrets
 import socket
 from pathlib import Path
 
+from core.auth.random_secret import secret_word
 from core.errors import Conflict, Refused
 from core.installation import CONFIG, IDENTITY, Config, Installation, Secrets
 from core.real import check_writable, make_directory
-from core.secret_word import secret_word
 from ring.draft import Draft
 from ring.place import new_devices
 from ring.policy import Policy

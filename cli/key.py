@@ -13,7 +13,7 @@ import click
 from cli.keys import require_keeper_of_keys
 from cli.options import data_option, json_option
 from cli.rebalance import ask_cluster
-from core import keyring
+from core.auth import keyring
 from core.errors import Conflict
 from core.installation import Installation
 from core.real import RealEnv

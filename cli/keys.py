@@ -9,7 +9,7 @@ from pathlib import Path
 import click
 
 from cli.options import data_option, json_option
-from core import keyring
+from core.auth import keyring
 from core.installation import Installation
 from core.real import RealEnv
 

@@ -33,10 +33,10 @@ from cli.up import (
 from core.data_format import DATA_FORMAT, describe_mismatch
 from core.errors import Conflict, Corrupt, Refused, RingstackError
 from core.installation import Config, Installation, Secrets, is_loopback, object_url
-from core.link import Link
 from core.real import RealEnv, make_directory, write_durably
-from core.roster import Member, Roster, check_member
-from core.trust import ROSTER, Trust
+from core.rpc.link import Link
+from core.rpc.membership import Member, Roster, check_member
+from core.rpc.mtls import ROSTER, Trust
 from noded import wire
 from noded.spread import ask
 from ring.store import RingStore

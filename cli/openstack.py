@@ -9,14 +9,14 @@ from typing import Any, TypeVar
 from urllib.parse import quote
 
 from core.api.client import Client, Reply
+from core.auth.identity import Identity
+from core.auth.identity_address import identity_place
+from core.auth.keyring import Keyring
+from core.auth.service_token import MACHINE_ID, ServiceIdentity, on_behalf
 from core.errors import Conflict, NotFound, Refused, Unavailable
-from core.identity import Identity
-from core.identity_place import identity_place
 from core.installation import Installation, near_url
-from core.keyring import Keyring
 from core.real import RealEnv
-from core.service_identity import MACHINE_ID, ServiceIdentity, on_behalf
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
 
 VERSIONS = {
     "compute": {"OpenStack-API-Version": "compute 2.79"},

@@ -14,9 +14,9 @@ from urllib.parse import urlsplit
 import click
 
 from core.errors import Refused
-from core.forwarded import TrustedProxies
+from core.http.forwarded import TrustedProxies
+from core.http.server_certificate import ServerCertificate
 from core.installation import Config, Installation, doors_of, host_of
-from core.server_certificate import ServerCertificate
 
 Command = TypeVar("Command", bound=Callable[..., Any])
 FILE = click.Path(exists=True, dir_okay=False, path_type=Path)

@@ -12,10 +12,10 @@ import msgspec
 from cli.listener import listener_at
 from core.errors import Conflict, Refused, Unavailable
 from core.installation import Config, Installation
-from core.link import Link, split_host
 from core.real import RealEnv, write_durably
-from core.roster import Member, check_member
-from core.trust import Trust
+from core.rpc.link import Link, split_host
+from core.rpc.membership import Member, check_member
+from core.rpc.mtls import Trust
 from noded import wire
 from noded.spread import ask, take_roster
 from ring.device import Device

@@ -9,12 +9,12 @@ from collections.abc import Awaitable, Callable
 import msgspec
 
 from apid import host_name
-from core.database import Connection, Database
 from core.errors import Conflict
 from core.installation import RENAMING, Config, Installation
 from core.real import write_durably
-from core.roster import Member, check_member
-from core.trust import ROSTER
+from core.rpc.membership import Member, check_member
+from core.rpc.mtls import ROSTER
+from core.sql.database import Connection, Database
 from noded import keeper, keepsake
 from ring.device import Device
 from ring.store import RingStore

@@ -28,14 +28,14 @@ from cli import guests, hang
 from cli.listener import listener_at
 from cli.ownership import hand_over
 from cli.restart import after_exit
-from core import log as logs
-from core.ballast import Ballast
-from core.daemon_state import STOPPED, WAITING, DaemonState
+from core.auth.identity_address import identity_place
 from core.errors import Conflict
-from core.identity_place import identity_place
 from core.installation import Installation
-from core.parent import ALIVE_FD, LISTEN_FD, PARENT, go_with_parent
+from core.observability import log as logs
 from core.real import write_durably
+from core.reserved_space import Ballast
+from core.runtime.daemon_state import STOPPED, WAITING, DaemonState
+from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT, go_with_parent
 from ring.local import objectd_names
 from ring.store import RingStore
 
@@ -54,7 +54,7 @@ THRIFT = {  # of the C library's allocator: mallopt(3)
     "MALLOC_TRIM_THRESHOLD_": "1000000",
     "MALLOC_MMAP_THRESHOLD_": "262144",
 }
-PLENTY = {  # for those that move data: `core.memory` gives it back
+PLENTY = {  # for those that move data: `core.runtime.malloc_tuning` gives it back
     "MALLOC_ARENA_MAX": "1",  # so that a thread that reads gets what the loop has let go
     "MALLOC_TRIM_THRESHOLD_": "33554432",
     "MALLOC_MMAP_THRESHOLD_": "16777216",

@@ -28,13 +28,13 @@ from cli.options import data_option, without_option
 from cli.public_address import keep_own_certificate, public_options
 from cli.readdress import check_addresses, check_cluster_listen, follow_address, open_to_others
 from cli.whose import default_data
-from core import keyring
-from core.ballast import LEFT_BYTES
-from core.daemon_state import STOPPED, DaemonState
+from core.auth import keyring
 from core.errors import Conflict, Refused, RingstackError, Unavailable
 from core.installation import RENAMING, Config, Installation, doors_of, identity_url, object_url
 from core.real import RealEnv, make_directory
-from core.trust import AUTHORITY_KEY, ROSTER
+from core.reserved_space import LEFT_BYTES
+from core.rpc.mtls import AUTHORITY_KEY, ROSTER
+from core.runtime.daemon_state import STOPPED, DaemonState
 from ring.store import RingStore, local_devices
 
 START_TIMEOUT_S = 90.0

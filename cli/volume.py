@@ -32,12 +32,12 @@ from blockd.port import Limits
 from cli.options import data_option, json_option
 from cli.ring_view import format_bytes
 from core.api.client import Reply
+from core.auth.keyring import Keyring
+from core.auth.service_token import PROJECT_ID, ServiceIdentity
 from core.errors import Conflict, NotFound, Refused, RingstackError, Unavailable
 from core.installation import Installation
-from core.keyring import Keyring
 from core.real import RealEnv, make_directory, write_durably
-from core.service_identity import PROJECT_ID, ServiceIdentity
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
 
 MICROVERSION = "volume 3.54"
 CREATE_S = 30.0

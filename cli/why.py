@@ -27,7 +27,7 @@ from cli.rebalance import ask_cluster
 from core.errors import Conflict, NotFound
 from core.installation import Installation
 from core.real import RealEnv
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
 from proxy.store.record import ObjectName
 from ring.store import RingStore
 

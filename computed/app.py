@@ -13,8 +13,8 @@ from core.api.app import App, Authenticate, Dialect
 from core.api.fault import Fault
 from core.api.microversion import HEADER, version_text
 from core.api.route import Route, RouteTable
-from core.database import migrate
-from core.http import Request, Response
+from core.http.server import Request, Response
+from core.sql.database import migrate
 
 __all__ = ["PREFIX", "make_app", "prepare", "routes_of", "worker_of"]
 

@@ -11,9 +11,9 @@ import sqlalchemy as sa
 
 from computed.service import Service
 from computed.tables import provider as tables
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 Amounts = Mapping[str, Mapping[str, int]]  # provider id: resource class: how much
 

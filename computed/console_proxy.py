@@ -20,11 +20,11 @@ import msgspec
 from computed import consoles
 from computed.outside import ConsoleLine
 from computed.service import Service
-from core import websocket
+from core.auth.identity import Identity
 from core.errors import NotFound, Refused, RingstackError
-from core.http_message import Request, Response
-from core.identity import Identity
-from core.websocket import WebSocket
+from core.http import websocket
+from core.http.message import Request, Response
+from core.http.websocket import WebSocket
 
 log = logging.getLogger("ringstack.console")
 

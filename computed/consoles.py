@@ -13,14 +13,14 @@ from computed.port import SCREEN, SERIAL
 from computed.service import Service
 from computed.sight import allowed
 from computed.tables import server as tables
-from core import rows
 from core.api.call import Call
 from core.api.fault import Fault, bad_request, conflict
 from core.errors import NotFound, Unavailable
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 
 PATH = "/screen"  # where `computed.console_proxy` is served, beside the APIs
-PREFIX = "rsc1."  # by which logs know what they must not hold (core/secret_text.py)
+PREFIX = "rsc1."  # by which logs know what they must not hold (core/observability/redaction.py)
 TOKEN_BYTES = 24
 LASTS_US = 600_000_000
 KINDS = {("vnc", "novnc"): SCREEN, ("serial", "serial"): SERIAL}

@@ -14,8 +14,8 @@ from core.api.client import Reply
 from core.env import Env
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.installation import Installation
-from core.service_link import ServiceLink
-from core.trust import Trust
+from core.rpc.mtls import Trust
+from core.rpc.service_client import ServiceLink
 
 ASK_S = 10.0
 QUIESCE_S = FREEZE_TIMEOUT_S + THAW_TIMEOUT_S + ASK_S  # A request may queue behind the other verb.

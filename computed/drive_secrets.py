@@ -11,9 +11,9 @@ import logging
 
 from computed import servers
 from computed.service import Service
-from core.database import Connection
 from core.errors import Corrupt
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.compute")
 

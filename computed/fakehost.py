@@ -20,11 +20,11 @@ from computed.agent.loop import Agent, Orders
 from computed.agent.meters import measure_for_ever, open_meters
 from computed.fake import FakeHypervisor
 from computed.port import Capacity
-from core import process
 from core.errors import NotFound, Refused, RingstackError
 from core.installation import Installation, host_of
 from core.real import RealEnv, make_directory
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
+from core.runtime import daemon
 
 
 async def serve(options: argparse.Namespace) -> None:
@@ -58,8 +58,8 @@ async def serve(options: argparse.Namespace) -> None:
         meters = partial(open_meters, env, one, look, link, kept, installation)
         loops.append(measure_for_ever(meters))
     tasks = [asyncio.create_task(one) for one in loops]
-    process.report_ready({})
-    await process.while_running(asyncio.create_task(process.until_told(asyncio.Event())), tasks)
+    daemon.report_ready({})
+    await daemon.while_running(asyncio.create_task(daemon.until_told(asyncio.Event())), tasks)
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)
@@ -90,7 +90,7 @@ def main() -> None:
         parser.exit(1, f"{error.message}\n")
     except PermissionError as error:
         parser.exit(1, f"{error.filename}: {error.strerror}; call this with `sudo`\n")
-    process.run(lambda: serve(options))
+    daemon.run(lambda: serve(options))
 
 
 if __name__ == "__main__":

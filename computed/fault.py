@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from core.api.fault import JSON, Fault
-from core.http import Response
+from core.http.server import Response
 
 NAMES = {
     400: "badRequest",

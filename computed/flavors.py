@@ -6,10 +6,10 @@ import sqlalchemy as sa
 
 from computed.service import Service
 from computed.tables import flavor as tables
-from core import rows
 from core.api.fault import Fault
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = tables.flavor
 ACCESS = tables.flavor_access

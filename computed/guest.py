@@ -10,7 +10,7 @@ import re
 from collections.abc import Iterable, Mapping
 from typing import Any
 
-from core.rows import Row
+from core.sql.rows import Row
 
 YES = frozenset({"yes", "y", "true", "t", "1", "on"})
 STOP_S = 60

@@ -14,10 +14,10 @@ from computed.schedule import Ask, HostView, Stock
 from computed.service import DOWN_AFTER_US, ZONE, Service
 from computed.tables import host as tables
 from computed.tables import provider as providers
-from core import rows
-from core.database import Connection
 from core.errors import NotFound
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = tables.host
 AGGREGATES = tables.aggregate

@@ -7,10 +7,10 @@ import sqlalchemy as sa
 from computed import hosts
 from computed.service import Service
 from computed.tables import host as tables
-from core import rows
 from core.api.call import Call
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = tables.migration
 

@@ -13,12 +13,12 @@ from computed.api.shape import FALSE, TRUE
 from computed.pattern import Pattern
 from computed.sight import is_admin
 from computed.times import end_of, parsed
-from core import rows
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
-from core.database import Database
-from core.rows import Row
-from core.turns import in_turns
+from core.cooperative_yield import in_turns
+from core.sql import rows
+from core.sql.database import Database
+from core.sql.rows import Row
 
 LIMIT_MAX = 1000
 NUMBER_MAX = 2**31 - 1

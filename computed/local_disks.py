@@ -11,7 +11,7 @@ from typing import Any
 
 from computed import guest
 from core.api.fault import bad_request
-from core.rows import Row
+from core.sql.rows import Row
 
 SWAP = "swap"
 FORMATS = ("ext2", "ext3", "ext4", "vfat", "xfs", SWAP)

@@ -16,7 +16,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from computed import local_disks
-from core.rows import Row
+from core.sql.rows import Row
 from networkd.port import Subnet
 
 OPENSTACK_VERSIONS = (

@@ -9,9 +9,9 @@ from computed.schedule import Ask, Verdict
 from computed.service import Service
 from computed.tables import host as host_tables
 from computed.tables import server as tables
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 HINTS = ("same_host", "different_host")
 

@@ -7,10 +7,10 @@ import sqlalchemy as sa
 from computed import servers
 from computed.tables import flavor as flavors
 from computed.tables import host as tables
-from core import rows
 from core.api.fault import Fault
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 DEFAULTS = {
     "instances": 10,

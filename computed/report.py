@@ -9,9 +9,9 @@ from computed import hosts, servers, states, told, wish
 from computed.jobs import parts
 from computed.port import ABSENT, RUNNING, STOPPED, HostReport, Observed
 from computed.service import Service
-from core import rows
-from core.database import Connection, after_commit
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection, after_commit
+from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.compute")
 

@@ -6,7 +6,7 @@ project of what is acted on.
 
 from __future__ import annotations
 
-from core.policy import Rule
+from core.auth.policy import Rule
 
 ADMIN = "rule:context_is_admin"
 MEMBER = "rule:project_member_or_admin"

@@ -14,13 +14,13 @@ from computed.service import Service
 from computed.states import refusal_of
 from computed.tables import server as tables
 from computed.tables import work as work_tables
-from core import rows
 from core.api.call import Call
 from core.api.context import RequestContext
 from core.api.fault import conflict
-from core.database import Connection, after_commit, changed, happened
 from core.jobs.queue import Job, JobQueue, Requester
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection, after_commit, changed, happened
+from core.sql.rows import Row
 
 TABLE = tables.server
 DISKS = tables.disk

@@ -10,13 +10,13 @@ from blockd.volume_api import VolumeAPI
 from computed.outside import Daemons
 from core.api.app import uuid_text
 from core.api.context import RequestContext
-from core.api.local import LocalApps
-from core.database import Database
+from core.api.in_process_client import LocalApps
+from core.auth.policy import Policy
+from core.auth.service_token import SERVICE, on_behalf
 from core.env import Env
-from core.feed import Feeds
-from core.outage import HEARTBEAT_TIMEOUT_US
-from core.policy import Policy
-from core.service_identity import SERVICE, on_behalf
+from core.notifier import Feeds
+from core.sql.database import Database
+from core.sql.outage import HEARTBEAT_TIMEOUT_US
 from imaged.image_api import ImageAPI
 from networkd.port_api import PortAPI
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from computed import servers
 from computed.fault import absent
-from core import rows
 from core.api.call import Call
 from core.api.fault import bad_request
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 
 def about(row: Row) -> dict[str, str]:

@@ -1,4 +1,4 @@
-"""What follows for servers when things of the services below change: in the transaction in which they do (`core.callbacks`)."""
+"""What follows for servers when things of the services below change: in the transaction in which they do (`core.sql.callbacks`)."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ from computed import servers
 from computed.jobs.parts import ports_of, shown_addresses
 from computed.servers import DISKS, Doing, tell_host
 from computed.service import Service
-from core import rows
 from core.api.fault import conflict
-from core.callbacks import Callbacks, Event
-from core.database import Connection, after_commit
+from core.sql import rows
+from core.sql.callbacks import Callbacks, Event
+from core.sql.database import Connection, after_commit
 
 
 def subscribe(service: Service, callbacks: Callbacks) -> None:

@@ -10,8 +10,8 @@ import sqlalchemy as sa
 
 from computed import servers
 from computed.tables import server as tables
-from core import rows
-from core.database import Connection
+from core.sql import rows
+from core.sql.database import Connection
 
 KEPT_US = 30 * 86_400 * 1_000_000
 KEPT_MAX = 5000

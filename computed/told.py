@@ -13,8 +13,8 @@ import msgspec
 from computed.port import ABSENT, HostReport, HostWanted, Wanted
 from computed.service import Service
 from computed.tables import host as tables
-from core import rows
-from core.database import Connection
+from core.sql import rows
+from core.sql.database import Connection
 
 TABLE = tables.told
 Told = Mapping[str, set[str]]  # attachments and ports, by server

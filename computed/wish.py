@@ -26,8 +26,8 @@ from computed.port import (
     Wanted,
 )
 from computed.service import Service
-from core.database import Connection
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.compute")
 

@@ -25,11 +25,11 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from core.ballast import NO_ROOM, Ballast
 from core.env import Buffer
 from core.errors import Refused
-from core.fair_lock import FairLock
+from core.reserved_space import NO_ROOM, Ballast
 from core.shared_memory import RealSharedMemory, open_memory
+from core.sql.fair_lock import FairLock
 
 T = TypeVar("T")
 IOV_MAX = 1024

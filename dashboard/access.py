@@ -10,7 +10,7 @@ import re
 from typing import Any
 from urllib.parse import quote
 
-from core.http_message import Request, Response
+from core.http.message import Request, Response
 from dashboard.services import absent_from
 from dashboard.session import Session
 from dashboard.visit import PREFIX, Reply, Visit, checked, reason_of

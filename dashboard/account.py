@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from core.errors import Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access
 from dashboard.page import show
 from dashboard.visit import PREFIX, Visit, checked

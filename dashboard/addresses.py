@@ -7,7 +7,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.errors import Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access
 from dashboard.networks import ask
 from dashboard.page import show

@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 import msgspec
 
 from core.errors import Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access, servers
 from dashboard.page import show
 from dashboard.visit import PREFIX, Visit, checked, end_each

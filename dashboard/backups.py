@@ -6,7 +6,7 @@ import asyncio
 from urllib.parse import quote, urlencode
 
 from core.errors import Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access
 from dashboard.page import show
 from dashboard.visit import PREFIX, Visit, end_each

@@ -7,7 +7,7 @@ import json
 from typing import Any
 
 from core.errors import NotFound, Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access, permissions
 from dashboard.access import projects_of
 from dashboard.buckets import bucket_url, count_of

@@ -14,9 +14,9 @@ from urllib.parse import quote, unquote, urlencode
 
 import msgspec
 
+from core.auth.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
 from core.errors import NotFound, Refused, Unavailable
-from core.http_message import Response
-from core.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
+from core.http.message import Response
 from dashboard import access
 from dashboard.page import is_reachable, show
 from dashboard.s3 import Bucket, account_of, bucket_of

@@ -16,7 +16,7 @@ import msgspec
 
 from core.api.app import uuid_text
 from core.errors import NotFound, Refused, RingstackError
-from core.http_message import BodyTruncated, Request, Response
+from core.http.message import BodyTruncated, Request, Response
 from dashboard import (
     access,
     account,

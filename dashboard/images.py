@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import quote, unquote, urlencode
 
 from core.errors import NotFound, Refused, RingstackError
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access
 from dashboard.identity import Directory
 from dashboard.page import show

@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.errors import Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access
 from dashboard.page import ask_first, show
 from dashboard.visit import PREFIX, Visit, checked, end_each

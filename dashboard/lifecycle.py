@@ -11,7 +11,7 @@ import re
 from typing import Any, NamedTuple
 
 from core.errors import NotFound, Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access
 from dashboard.buckets import bucket_url, count_of
 from dashboard.page import ask_first, show

@@ -10,7 +10,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import curves, volumes
 from dashboard.curves import Point
 from dashboard.page import show, size

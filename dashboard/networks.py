@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.errors import RingstackError
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access, lanes
 from dashboard.page import shell, show
 from dashboard.servers import server_names, usable

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from core.http_message import Response
+from core.http.message import Response
 from dashboard.operators import ask
 from dashboard.page import show
 from dashboard.visit import Visit

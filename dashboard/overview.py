@@ -8,7 +8,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from core.errors import RingstackError
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import drawing, failures
 from dashboard.operators import AWAY, STATES, absent, ask, headline
 from dashboard.page import show, size

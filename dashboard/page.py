@@ -15,7 +15,7 @@ from typing import Any
 import jinja2
 
 from core.duration import duration
-from core.http_message import Request, Response
+from core.http.message import Request, Response
 from dashboard.access import projects_of
 from dashboard.visit import PREFIX, Visit, sent
 

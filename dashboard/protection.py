@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from core.errors import NotFound, Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access
 from dashboard.buckets import bucket_url
 from dashboard.page import ask_first, show

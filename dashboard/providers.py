@@ -9,7 +9,7 @@ from urllib.parse import quote
 import msgspec
 
 from core.errors import Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access
 from dashboard.identity import Directory, directory_of, is_forbidden
 from dashboard.page import show

@@ -6,7 +6,7 @@ import asyncio
 from typing import Any, NamedTuple
 from urllib.parse import quote
 
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access
 from dashboard.operators import ask
 from dashboard.page import show

@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.errors import Refused, RingstackError
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access, drawing
 from dashboard.operators import STATES, ask, fill, headline
 from dashboard.page import show

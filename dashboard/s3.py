@@ -13,8 +13,8 @@ from xml.sax.saxutils import escape
 from lxml import etree
 
 from core.api.client import Reply
+from core.auth.s3_signature import Account, path_of, signed_url
 from core.errors import NotFound, Refused, RingstackError, Unavailable
-from core.s3_signature import Account, path_of, signed_url
 from dashboard.session import Session
 from dashboard.visit import Visit, checked, noted
 

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote, urlencode
 
 from core.errors import Refused, RingstackError
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access
 from dashboard.page import show
 from dashboard.visit import PREFIX, Visit, checked, end_each, is_number

@@ -6,7 +6,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from core.access_rules import type_of
+from core.auth.access_rules import type_of
 
 # by how a path below the console's begins; what is not here needs identity alone
 NEEDS = {

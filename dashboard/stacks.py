@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from core.errors import Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access, layers
 from dashboard.page import show
 from dashboard.visit import PREFIX, Visit, checked, end_each

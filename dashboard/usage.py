@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 from urllib.parse import urlencode
 
 from core.errors import Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard.measurements import SERVICE
 from dashboard.page import show
 from dashboard.visit import Visit, checked

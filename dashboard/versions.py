@@ -7,7 +7,7 @@ import datetime as dt
 from urllib.parse import quote, urlencode
 
 from core.errors import NotFound, Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access
 from dashboard.buckets import bucket_url, name_in, path_to
 from dashboard.page import ask_first, show

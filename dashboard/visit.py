@@ -14,8 +14,8 @@ import msgspec
 from core.api.client import Client
 from core.env import Env
 from core.errors import NotFound, Refused, RingstackError, Unavailable
-from core.http_message import Body, Request, Response
-from core.service_calls import whole
+from core.http.message import Body, Request, Response
+from core.rpc.service_server import whole
 from dashboard.session import Session
 from dashboard.tickets import Tickets
 

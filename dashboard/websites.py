@@ -7,7 +7,7 @@ import json
 from urllib.parse import urlsplit
 
 from core.errors import NotFound, Refused
-from core.http_message import Response
+from core.http.message import Response
 from dashboard import access
 from dashboard.buckets import bucket_url
 from dashboard.page import show

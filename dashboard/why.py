@@ -6,7 +6,7 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 from core.errors import RingstackError
-from core.http_message import Response
+from core.http.message import Response
 from dashboard.operators import ask
 from dashboard.page import show
 from dashboard.visit import Visit

@@ -9,8 +9,8 @@ from typing import Any
 
 from core.api.context import RequestContext
 from core.api.fault import Fault, forbidden
-from core.database import Connection
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import images, protection, sight
 from imaged.images import Seen
 from imaged.library import Library

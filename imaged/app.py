@@ -13,12 +13,12 @@ import msgspec
 from core.api.app import App, Authenticate, Dialect
 from core.api.fault import JSON, Fault
 from core.api.route import Route, RouteTable
-from core.callbacks import Callbacks
-from core.database import Database, migrate
+from core.auth.policy import Policy
 from core.env import Env
-from core.http import Request, Response
+from core.http.server import Request, Response
 from core.jobs.worker import Worker
-from core.policy import Policy
+from core.sql.callbacks import Callbacks
+from core.sql.database import Database, migrate
 from imaged import settings
 from imaged.api.data import Data
 from imaged.api.definitions import MetadefTags, Objects, Properties

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from core.api.fault import bad_request, forbidden
-from core.api.shape import Attributes, array, boolean, choice, integer, nullable, text
+from core.api.schema import Attributes, array, boolean, choice, integer, nullable, text
 
 DISK_FORMATS = (
     "ami",

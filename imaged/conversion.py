@@ -6,11 +6,11 @@ Its sparse output goes to a volume of its own, holes left out, and is frozen the
 
 from __future__ import annotations
 
-from core import jail
 from core.errors import NotFound, Refused, Unavailable
-from core.fair_lock import FairLock
 from core.jobs.attempt import confirm
-from core.rows import Row
+from core.runtime import sandbox
+from core.sql.fair_lock import FairLock
+from core.sql.rows import Row
 from imaged.content import Contents, data_runs, raw_volume, rounded
 from imaged.formats.detect import CONVERTED, refusal
 from imaged.library import Library
@@ -28,7 +28,7 @@ SECONDS_MIN, BYTES_A_SECOND = 120.0, 16 << 20
 def installed() -> bool:
     """Whether the tool is there."""
     try:
-        jail.found(TOOL)
+        sandbox.found(TOOL)
     except NotFound:
         return False
     return True
@@ -107,8 +107,8 @@ class Converter:
             f"/proc/self/fd/{target.fd}",
         ]
         seconds = SECONDS_MIN + (row["size"] + virtual_size) / BYTES_A_SECOND
-        bounds = jail.Bounds(seconds, int(seconds), MEMORY_BYTES, virtual_size + (1 << 20))
-        outcome = await jail.run(command, [reader, target.fd], bounds)
+        bounds = sandbox.Bounds(seconds, int(seconds), MEMORY_BYTES, virtual_size + (1 << 20))
+        outcome = await sandbox.run(command, [reader, target.fd], bounds)
         if outcome.status != 0:
             why = "it took too long" if outcome.status is None else outcome.output[:300]
             raise Refused("Unconvertible", f"qemu-img could not convert the image: {why}")

@@ -7,9 +7,9 @@ have proved it; when they do not, it is queued again and the task says why.
 
 from __future__ import annotations
 
-from core.database import Connection
 from core.jobs.worker import Finish
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import images, states, tasks, work
 from imaged.content import Contents
 from imaged.intake import EMPTY, columns

@@ -12,13 +12,13 @@ from typing import Any
 
 import msgspec
 
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import refusals
-from core.database import Connection
+from core.auth.service_token import PROJECT_ID, USER_ID, on_behalf
 from core.errors import Conflict, Refused
-from core.rows import Row
-from core.service_identity import PROJECT_ID, USER_ID, on_behalf
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import about, images, limits, locations, quota, registry, states
 from imaged.attributes import UUID
 from imaged.content import Digests

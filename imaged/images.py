@@ -7,12 +7,12 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.fault import Fault, conflict
-from core.database import Connection, Database, changed, happened
-from core.identity import Identity
-from core.rows import Row
-from core.turns import give_way
+from core.auth.identity import Identity
+from core.cooperative_yield import give_way
+from core.sql import rows
+from core.sql.database import Connection, Database, changed, happened
+from core.sql.rows import Row
 from imaged import listing, sight, states
 from imaged.listing import Page, Wanted
 from imaged.tables import former, image, member

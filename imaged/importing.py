@@ -9,13 +9,13 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 from typing import Any
 
-from core import rows
 from core.api.fault import Fault, conflict
-from core.database import Connection
-from core.download import Download, Fetcher
 from core.errors import Refused, RingstackError
+from core.http.download import Download, Fetcher
 from core.jobs.worker import Finish
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import images, limits, quota, states, tasks, work
 from imaged.attributes import split
 from imaged.intake import EMPTY, Intake, boot_form, columns, gone, stored_of

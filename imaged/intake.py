@@ -14,11 +14,11 @@ from collections.abc import AsyncIterator
 from typing import Any, NamedTuple
 
 from core.api.fault import Fault, conflict
-from core.database import Connection
 from core.errors import Refused
 from core.jobs.attempt import AttemptLost
 from core.jobs.worker import Finish, Worker
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import images, limits, states, work
 from imaged.content import HASH_ALGORITHM, Contents, Stored
 from imaged.formats.detect import CONVERTED, bootable, refusal

@@ -10,9 +10,9 @@ from collections.abc import Mapping
 
 from authd import limits
 from core.api.context import RequestContext
-from core.database import Connection
-from core.rows import Row
-from core.service_identity import PROJECT_ID, is_service
+from core.auth.service_token import PROJECT_ID, is_service
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import images, quota
 
 TYPE = "image"

@@ -16,13 +16,13 @@ from typing import Any
 
 import msgspec
 
-from core import rows
 from core.api.fault import Fault, bad_request, conflict
-from core.callbacks import Event
-from core.database import Connection
-from core.identity import Identity
+from core.auth.identity import Identity
 from core.jobs.worker import Finish
-from core.rows import Row
+from core.sql import rows
+from core.sql.callbacks import Event
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import images, limits, quota, states, tasks, work
 from imaged.content import HASH_ALGORITHM, SCHEME, Contents, location, raw_volume
 from imaged.conversion import INSTALL, installed

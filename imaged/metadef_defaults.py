@@ -5,9 +5,9 @@ Dashboards offer the definitions of a thing's kind when it is made, so there is 
 
 from __future__ import annotations
 
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import metadefs
 from imaged.library import Library
 from imaged.tables import image

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.shape import (
+from core.api.schema import (
     Check,
     Shape,
     anything,

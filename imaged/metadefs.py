@@ -6,10 +6,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.fault import Fault, conflict
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged.library import Library
 from imaged.tables import metadef
 

@@ -10,10 +10,10 @@ from typing import Any
 
 from core.api.context import RequestContext
 from core.api.fault import Fault, conflict, forbidden
-from core.callbacks import Event
-from core.database import Connection
 from core.errors import Unavailable
-from core.rows import Row
+from core.sql.callbacks import Event
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import about, images, limits, quota, sight, states, work
 from imaged.attributes import (
     BASE,

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from core import rows
-from core.database import Connection
 from core.jobs.worker import Finish
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import images, registry, tasks
 from imaged.content import Contents
 from imaged.library import Library

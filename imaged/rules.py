@@ -6,7 +6,7 @@ same here. A rule's target is an image (`owner`, `visibility`, `member_id`) or a
 
 from __future__ import annotations
 
-from core.policy import Rule
+from core.auth.policy import Rule
 
 PROJECT = ("project",)
 ADMIN = "rule:context_is_admin"

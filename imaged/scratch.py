@@ -10,7 +10,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
-from core.jail import NOBODY
+from core.runtime.sandbox import NOBODY
 
 
 class ScratchFile:

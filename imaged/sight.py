@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.identity import Identity
+from core.auth.identity import Identity
 
 Row = dict[str, Any]
 

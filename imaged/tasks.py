@@ -6,10 +6,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
-from core.identity import Identity
-from core.rows import Row
+from core.auth.identity import Identity
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import states
 from imaged.tables import task
 

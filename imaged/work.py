@@ -11,10 +11,10 @@ import contextlib
 from collections.abc import AsyncIterator
 from typing import Any
 
-from core.database import Connection, after_commit
 from core.jobs import attempt
 from core.jobs.attempt import AttemptLost
 from core.jobs.queue import Job, JobQueue, Requester
+from core.sql.database import Connection, after_commit
 from imaged.library import Library
 from imaged.tables import work
 

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from core import rows
-from core.database import Connection
-from core.download import Fetcher
 from core.errors import Refused
+from core.http.download import Fetcher
+from core.http.external_client import Outside
 from core.jobs.worker import Finish, JobHandler, Worker
-from core.outside import Outside
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import hashing, images, importing, intake, locations, removal, states, tasks, work
 from imaged.content import Contents
 from imaged.conversion import Converter

@@ -12,11 +12,11 @@ import msgspec
 
 from core.env import Env
 from core.errors import RingstackError, Unavailable
-from core.failure import failure_of
-from core.fair_lock import ASKER, FairLock
-from core.frame import Frame
 from core.limits import FRAME_BYTES_MAX
-from core.link import FrameServer, ServerConnection
+from core.rpc.frame import Frame
+from core.rpc.link import FrameServer, ServerConnection
+from core.rpc.wire_error import failure_of
+from core.sql.fair_lock import ASKER, FairLock
 from meterd import wire
 from meterd.contract import CALCULATED_AT_ONCE, Incoming, Measures, SignedBatch
 

@@ -30,7 +30,7 @@ Batch = Mapping[str, Incoming]  # by the metric's id, a UUID in its usual form
 
 
 class SignedBatch(msgspec.Struct, array_like=True, frozen=True):
-    """What a host has measured at an instant, as it has signed it (`core.metering`), and for how long it is to be kept."""
+    """What a host has measured at an instant, as it has signed it (`core.telemetry.batches`), and for how long it is to be kept."""
 
     host: str
     number: int

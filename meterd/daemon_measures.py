@@ -12,9 +12,9 @@ import msgspec
 
 from core.env import Env
 from core.errors import Refused, Unavailable
-from core.failure import Failure, error_of
-from core.fair_lock import ASKER
-from core.link import Link
+from core.rpc.link import Link
+from core.rpc.wire_error import Failure, error_of
+from core.sql.fair_lock import ASKER
 from meterd import wire
 from meterd.contract import CALCULATED_AT_ONCE, Batch, SignedBatch
 

@@ -8,12 +8,12 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.tables import project as identity
-from core import rows
-from core.database import Changes, Connection, after_commit
+from core.auth.service_token import SERVICE
 from core.jobs.queue import FOLLOW_S, Job, Requester
 from core.jobs.worker import Finish, JobHandler
-from core.rows import Row
-from core.service_identity import SERVICE
+from core.sql import rows
+from core.sql.database import Changes, Connection, after_commit
+from core.sql.rows import Row
 from meterd import tables
 from meterd.alarms import alarms
 from meterd.alarms.notice import JOBS, nothing

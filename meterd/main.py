@@ -11,11 +11,11 @@ import asyncio
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from core import process
 from core.errors import Unavailable
 from core.installation import Installation
-from core.metrics import Metrics
+from core.observability.metrics import Metrics
 from core.real import RealEnv
+from core.runtime import daemon
 from meterd.calls import Calls
 from meterd.contract import Measures
 from meterd.store import ACCOUNT
@@ -83,11 +83,11 @@ async def serve(data: Path) -> None:
     calls = Calls(env, installation.secrets().cluster_key, keeper.open)
     await calls.frames.listen(installation.meter_socket)
     await cluster.wait_up(CONNECT_S)
-    metrics_port = await process.serve_metrics(Metrics(keeper.figures))
-    process.report_ready({"metrics": metrics_port})
+    metrics_port = await daemon.serve_metrics(Metrics(keeper.figures))
+    daemon.report_ready({"metrics": metrics_port})
     keeping = asyncio.create_task(keeper.keep())
-    told = asyncio.create_task(process.until_told(asyncio.Event()))
-    await process.while_running(told, [keeping])
+    told = asyncio.create_task(daemon.until_told(asyncio.Event()))
+    await daemon.while_running(told, [keeping])
     keeping.cancel()
     calls.frames.close()
     cluster.close()
@@ -98,7 +98,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="meterd")
     parser.add_argument("--data", type=Path, required=True)
     arguments = parser.parse_args()
-    process.run(lambda: serve(arguments.data))
+    daemon.run(lambda: serve(arguments.data))
 
 
 if __name__ == "__main__":

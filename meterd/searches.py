@@ -7,9 +7,9 @@ import contextlib
 from collections.abc import AsyncIterator
 from weakref import WeakValueDictionary
 
-from core.database import Connection, Database
 from core.errors import Unavailable
-from core.fair_lock import ASKER
+from core.sql.database import Connection, Database
+from core.sql.fair_lock import ASKER
 
 SEARCH_S = 5.0  # with the time for which it waits
 

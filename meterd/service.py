@@ -10,11 +10,11 @@ from typing import NamedTuple
 
 from core.api.app import uuid_text
 from core.api.context import RequestContext
-from core.api.local import LocalApps
-from core.database import Connection, Database
+from core.api.in_process_client import LocalApps
+from core.auth.policy import Policy
+from core.auth.service_token import on_behalf
 from core.env import Env
-from core.policy import Policy
-from core.service_identity import on_behalf
+from core.sql.database import Connection, Database
 from meterd.contract import Measures
 from meterd.searches import Searches
 

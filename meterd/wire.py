@@ -1,7 +1,7 @@
-"""Calls to the meter daemon, over the frames of `core.link`. Pure.
+"""Calls to the meter daemon, over the frames of `core.rpc.link`. Pure.
 
 The body of a call is its argument in msgpack, that of a reply the answer. What does not fit into a frame is asked for, piece by piece, by
-the number that stands in the head of the reply before it. Every verb may be repeated. Failures are those of `core.failure`.
+the number that stands in the head of the reply before it. Every verb may be repeated. Failures are those of `core.rpc.wire_error`.
 """
 
 from __future__ import annotations

@@ -10,8 +10,8 @@ from collections.abc import Iterable, Sequence
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
+from core.sql import rows
+from core.sql.database import Connection
 from networkd.addresses import Range, Space
 from networkd.tables import port
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.database import Connection
+from core.sql.database import Connection
 from networkd.service import Service
 from networkd.tables import network, port, router, security_group
 

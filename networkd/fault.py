@@ -9,7 +9,7 @@ import msgspec
 
 from core.api.fault import JSON, Fault
 from core.errors import Conflict, NotFound
-from core.http import Response
+from core.http.server import Response
 
 TYPES = {
     400: "HTTPBadRequest",

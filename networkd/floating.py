@@ -6,9 +6,9 @@ from typing import NamedTuple
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection, changed, happened
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection, changed, happened
+from core.sql.rows import Row
 from networkd import networks, ports, quarantine, routers
 from networkd.addresses import Choice
 from networkd.fault import NetworkFault, bad, in_use

@@ -10,8 +10,8 @@ from collections.abc import Collection, Iterable
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
+from core.sql import rows
+from core.sql.database import Connection
 from networkd.port import HostReport
 from networkd.tables import host, port, router
 from networkd.told import Told

@@ -7,9 +7,9 @@ from typing import Any, NamedTuple
 import msgspec
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd import groups, held, ports, quarantine, serving
 from networkd import networks as networks_of
 from networkd.port import HostReport, HostState

@@ -7,10 +7,10 @@ from collections.abc import Mapping
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.context import RequestContext
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd.fault import NetworkFault, absent, in_use
 from networkd.service import VXLAN_NUMBERS
 from networkd.tables import host, network, port, router

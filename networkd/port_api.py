@@ -11,11 +11,11 @@ from collections.abc import Collection, Sequence
 import msgspec
 import sqlalchemy as sa
 
-from core import rows
 from core.api.context import RequestContext
-from core.database import Connection
-from core.rows import Row
-from core.service_identity import SERVICE
+from core.auth.service_token import SERVICE
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd import groups, held, networks, ports, quarantine
 from networkd.api.ports import HOST_ID, Ports, port_view
 from networkd.api.resource import own_project, target_of, touch

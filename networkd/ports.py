@@ -8,10 +8,10 @@ from typing import NamedTuple
 
 import sqlalchemy as sa
 
-from core import rows
-from core.callbacks import Event
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.callbacks import Event
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd import quarantine
 from networkd.addresses import Asking, Choice, allocate_all, eui64, space_of, written
 from networkd.allocation import free_in, taken_among

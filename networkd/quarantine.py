@@ -11,9 +11,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd.addresses import Space, number
 from networkd.port import HostReport, Kept
 from networkd.tables import host, network, port, router

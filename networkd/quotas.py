@@ -10,8 +10,8 @@ from collections.abc import Mapping
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
+from core.sql import rows
+from core.sql.database import Connection
 from networkd.fault import over_quota
 from networkd.tables import network, port, quota, router, security_group
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from oslo_policy import policy as oslo
 
-from core.policy import Rule
+from core.auth.policy import Rule
 
 ADMIN = "rule:admin_only"
 MEMBER = "(rule:admin_only) or (role:member and project_id:%(project_id)s)"

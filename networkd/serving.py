@@ -11,9 +11,9 @@ from collections.abc import Mapping, Sequence
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd import ports, quarantine
 from networkd.addresses import Asking
 from networkd.ports import DHCP, Wish

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from enum import Enum
 
-from core.states import step
+from core.sql.states import step
 
 ACTIVE, DOWN, NOT_APPLICABLE = "ACTIVE", "DOWN", "N/A"
 ERROR = (

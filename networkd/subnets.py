@@ -11,10 +11,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
-from core.callbacks import Event
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.callbacks import Event
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd import ports
 from networkd.addresses import (
     AUTOMATIC_MODES,

@@ -26,8 +26,15 @@ from cryptography.x509.oid import NameOID
 
 from core.errors import Corrupt, Refused
 from core.real import make_directory, write_durably
-from core.roster import Roster, Signed, decode_signed, encode_signed, signed_bytes, told_bytes
-from core.trust import AUTHORITY, AUTHORITY_KEY, CERTIFICATE, KEY, ROSTER
+from core.rpc.membership import (
+    Roster,
+    Signed,
+    decode_signed,
+    encode_signed,
+    signed_bytes,
+    told_bytes,
+)
+from core.rpc.mtls import AUTHORITY, AUTHORITY_KEY, CERTIFICATE, KEY, ROSTER
 
 BEFORE = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)
 AFTER = dt.datetime(2200, 1, 1, tzinfo=dt.UTC)

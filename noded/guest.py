@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 import ssl
 
-from core import frame as framing
 from core.errors import Conflict, Corrupt, Refused, Unavailable, describe
-from core.frame import Frame
-from core.link import split_host
+from core.rpc import frame as framing
+from core.rpc.frame import Frame
+from core.rpc.link import split_host
 from noded import wire
 
 CALL_S = 30.0

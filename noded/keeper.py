@@ -16,8 +16,8 @@ import msgspec
 from core.data_format import DATA_FORMAT, describe_mismatch
 from core.errors import Conflict, Refused
 from core.installation import Config, Installation, identity_url
-from core.roster import Member, Roster, decode_signed, encode_signed
-from core.trust import AUTHORITY, ROSTER
+from core.rpc.membership import Member, Roster, decode_signed, encode_signed
+from core.rpc.mtls import AUTHORITY, ROSTER
 from noded import authority, token
 from noded.shared_keys import KINDS
 from noded.wire import Application, Readdressed, Welcome

@@ -16,8 +16,8 @@ import msgspec
 from core.errors import Conflict, Corrupt, Refused, RingstackError
 from core.installation import IDENTITY, Installation
 from core.real import write_durably
-from core.roster import decode_signed
-from core.trust import ROSTER, Trust
+from core.rpc.membership import decode_signed
+from core.rpc.mtls import ROSTER, Trust
 from ring.device import Device
 from ring.file import decode_epoch
 from ring.local import devices_of

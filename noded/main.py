@@ -13,13 +13,13 @@ import logging
 import os
 from pathlib import Path
 
-from core import process
 from core.errors import RingstackError
 from core.installation import Installation
-from core.metrics import Metrics
-from core.patience import SECOND_US
+from core.jump_safe_clock import SECOND_US
+from core.observability.metrics import Metrics
 from core.real import RealEnv
-from core.trust import Trust
+from core.rpc.mtls import Trust
+from core.runtime import daemon
 from noded import keepsake
 from noded.conductor import RingFiles, conduct, follow_throttle
 from noded.scraping import scrape_for_ever
@@ -63,7 +63,7 @@ async def serve(data: Path) -> None:
         classes=storage_class.checked(config.storage_classes, store.policies),
         take=agent.pace.take,
     )
-    metrics_port = await process.serve_metrics(
+    metrics_port = await daemon.serve_metrics(
         Metrics(
             lambda: {
                 "repair_bytes": agent.pace.spent_bytes,
@@ -99,11 +99,11 @@ async def serve(data: Path) -> None:
             env, installation, trust, cluster.install, lambda nodes: welcome(rings, nodes)
         )
         tasks.append(asyncio.create_task(spread.run_for_ever()))
-        tasks.append(asyncio.create_task(process.follow_roster(trust, server.frames)))
+        tasks.append(asyncio.create_task(daemon.follow_roster(trust, server.frames)))
         tasks.append(asyncio.create_task(keepsake.give_for_ever(installation, trust)))
-    process.report_ready({"metrics": metrics_port})
-    told = asyncio.create_task(process.until_told(asyncio.Event()))
-    await process.while_running(told, tasks)  # without repair nobody would miss what is lost
+    daemon.report_ready({"metrics": metrics_port})
+    told = asyncio.create_task(daemon.until_told(asyncio.Event()))
+    await daemon.while_running(told, tasks)  # without repair nobody would miss what is lost
     for task in tasks:
         task.cancel()
     cluster.close()
@@ -135,7 +135,7 @@ def main() -> None:
     parser.add_argument("--data", type=Path, required=True)
     arguments = parser.parse_args()
     os.nice(NICE)
-    process.run(lambda: serve(arguments.data))
+    daemon.run(lambda: serve(arguments.data))
 
 
 if __name__ == "__main__":

@@ -13,11 +13,11 @@ from urllib.parse import quote
 import msgspec
 
 from core.api.client import Client
-from core.daemon_state import DaemonState
 from core.env import Env
 from core.errors import RingstackError, Unavailable
 from core.installation import Installation
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
+from core.runtime.daemon_state import DaemonState
 from meterd.prometheus.scrape import Measured, Scrape, measured
 
 log = logging.getLogger("ringstack.noded")

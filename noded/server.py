@@ -12,13 +12,14 @@ from collections.abc import Callable, Coroutine
 import msgspec
 
 from blockd import wire as block_wire
-from core import identity_wire, service_wire
+from core.auth import identity_wire
 from core.env import Env
 from core.errors import RingstackError, Unavailable
-from core.frame import Frame
 from core.installation import Installation
-from core.link import LOST, FrameServer, Link, ServerConnection
-from core.trust import AUTHORITY, ROSTER, Trust
+from core.rpc import service_wire
+from core.rpc.frame import Frame
+from core.rpc.link import LOST, FrameServer, Link, ServerConnection
+from core.rpc.mtls import AUTHORITY, ROSTER, Trust
 from noded import wire
 from noded.shared_keys import SharedKeys
 from noded.spread import take_roster

@@ -16,10 +16,10 @@ from collections.abc import Callable
 from core.env import Env
 from core.errors import Conflict, RingstackError, Unavailable
 from core.installation import Installation
-from core.link import LOST, Link
 from core.real import write_durably
-from core.roster import Member, decode_signed
-from core.trust import AUTHORITY, ROSTER, Trust
+from core.rpc.link import LOST, Link
+from core.rpc.membership import Member, decode_signed
+from core.rpc.mtls import AUTHORITY, ROSTER, Trust
 from noded import guest, wire
 from noded.shared_keys import SharedKeys
 from ring.epoch import Epoch

@@ -1,6 +1,6 @@
 """What node daemons say to each other, and to a machine that wants to join. Pure.
 
-Frames as everywhere (`core.frame`); bodies are msgpack. A guest (a peer without a certificate) may
+Frames as everywhere (`core.rpc.frame`); bodies are msgpack. A guest (a peer without a certificate) may
 ask for AUTHORITY and JOIN only, and tell a LIST.
 """
 
@@ -12,7 +12,7 @@ import msgspec
 
 from core.data_format import UNVERSIONED
 from core.errors import Corrupt
-from core.roster import Member
+from core.rpc.membership import Member
 from ring.goal import Throttle
 
 OK = 0

@@ -14,8 +14,8 @@ same register until then.
 
 from __future__ import annotations
 
+from core.ballot import clock_of, make_ballot, stage_of
 from core.limits import CEILING_AHEAD_US
-from core.stamp import clock_of, make_ballot, stage_of
 
 PROMISES_MAX = 65_536
 RANGE_END = 17  # a register's key is one byte, the id of its range, its name

@@ -17,9 +17,9 @@ import msgspec
 from core.checksum import blocks_around, sums_match
 from core.env import Buffer, Env
 from core.errors import Corrupt
-from core.frame import Frame
 from core.limits import FRAME_BYTES_MAX, SUM_BLOCK_BYTES
-from core.link import ServerConnection
+from core.rpc.frame import Frame
+from core.rpc.link import ServerConnection
 from objectd import record as records
 from objectd import wire
 from objectd.device import Device

@@ -19,9 +19,9 @@ from typing import NamedTuple
 
 import msgspec
 
+from core.ballot import ZERO
 from core.errors import Corrupt
 from core.limits import MIB
-from core.stamp import ZERO
 from objectd import hints, rows, wire
 from objectd import record as records
 from objectd.device import INDEX_ROOM_BYTES, LOW_BYTES, Device

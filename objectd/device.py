@@ -21,9 +21,9 @@ import msgspec
 import xxhash
 
 from core import limits
+from core.ballot import clock_of
 from core.env import Buffer, Disk, Env
 from core.errors import Bug, Corrupt
-from core.stamp import clock_of
 from objectd import record as records
 from objectd import rows, tally, wire
 from objectd.acceptor import Acceptor

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import msgspec
 
+from core.checksummed_json import with_sum, without_sum
 from core.data_format import DATA_FORMAT, UNVERSIONED, check_data_format
 from core.errors import Corrupt
 from core.installation import IDENTITY
 from core.real import write_durably
-from core.summed import with_sum, without_sum
 from objectd.device import DeviceIdentity
 
 

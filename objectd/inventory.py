@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import itertools
 
-from core.frame import Frame
-from core.link import ServerConnection
+from core.rpc.frame import Frame
+from core.rpc.link import ServerConnection
 from objectd import rows, wire
 from objectd.device import Device
 

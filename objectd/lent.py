@@ -6,7 +6,7 @@ from collections import OrderedDict
 from weakref import WeakKeyDictionary
 
 from core.env import Env
-from core.link import ServerConnection
+from core.rpc.link import ServerConnection
 
 KNOWN_MAX = 32  # of each client, who has fewer at a time
 

@@ -17,9 +17,9 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
 from core import limits
-from core.ballast import NO_ROOM
 from core.env import Buffer, Disk, File
 from core.errors import Corrupt
+from core.reserved_space import NO_ROOM
 from objectd import record as records
 from objectd.flips import is_flipped_body
 from objectd.record import Place

@@ -18,13 +18,13 @@ from pathlib import Path
 
 import msgspec
 
-from core import process
 from core.env import Disk, Env
 from core.errors import Conflict, Corrupt, RingstackError
 from core.installation import IDENTITY, Installation
-from core.metrics import Metrics
+from core.observability.metrics import Metrics
 from core.real import RealDisk, RealEnv, make_directory, write_durably
-from core.trust import Trust
+from core.rpc.mtls import Trust
+from core.runtime import daemon
 from objectd import compact
 from objectd.care import Care
 from objectd.device import Device, DeviceIdentity
@@ -324,17 +324,17 @@ async def serve(data: Path, name: str) -> None:
     for address in sorted({device.address for device in wanted} - {own}):
         if not address.startswith("unix:"):
             await server.frames.listen(address)
-    port = await process.serve_metrics(Metrics(lambda: gauges(server)))
+    port = await daemon.serve_metrics(Metrics(lambda: gauges(server)))
     tasks = [
         asyncio.create_task(opening.follow(name)),
         asyncio.create_task(commit_often(opening.opened)),
         asyncio.create_task(compact.run_for_ever(opening.opened)),
     ]
     if trust is not None:
-        tasks.append(asyncio.create_task(process.follow_roster(trust, server.frames)))
+        tasks.append(asyncio.create_task(daemon.follow_roster(trust, server.frames)))
     served = len(opening.opened)
-    process.report_ready({"metrics": port, "served": served, "refused": len(wanted) - served})
-    await process.until_told(asyncio.Event())
+    daemon.report_ready({"metrics": port, "served": served, "refused": len(wanted) - served})
+    await daemon.until_told(asyncio.Event())
     for task in tasks:
         task.cancel()
     await care.stop()
@@ -368,7 +368,7 @@ def main() -> None:
     parser.add_argument("--data", type=Path, required=True)
     parser.add_argument("--name", required=True)
     arguments = parser.parse_args()
-    process.run(lambda: serve(arguments.data, arguments.name))
+    daemon.run(lambda: serve(arguments.data, arguments.name))
 
 
 if __name__ == "__main__":

@@ -17,10 +17,10 @@ from pathlib import Path
 import msgspec
 import xxhash
 
-from core.ballast import NO_ROOM
+from core.checksummed_json import with_sum, without_sum
 from core.errors import Corrupt
 from core.real import write_durably
-from core.summed import with_sum, without_sum
+from core.reserved_space import NO_ROOM
 from objectd.device import Device
 
 log = logging.getLogger("ringstack.objectd")

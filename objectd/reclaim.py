@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
-from core.stamp import ZERO, stage_of
+from core.ballot import ZERO, stage_of
 from objectd import record as records
 from objectd import rows, wire
 from objectd.counted import while_counted

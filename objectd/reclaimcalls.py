@@ -8,9 +8,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from core.frame import Frame
-from core.link import ServerConnection
-from core.stamp import is_reached
+from core.ballot import is_reached
+from core.rpc.frame import Frame
+from core.rpc.link import ServerConnection
 from objectd import wire
 from objectd.blobcalls import status_of
 from objectd.device import Device

@@ -14,8 +14,8 @@ from collections.abc import Set as AbstractSet
 from typing import Any, NamedTuple
 
 from core.errors import Conflict, Corrupt
-from core.frame import Frame
-from core.link import Answering, FrameServer, ServerConnection
+from core.rpc.frame import Frame
+from core.rpc.link import Answering, FrameServer, ServerConnection
 from objectd import rows, wire
 from objectd.device import Device
 from objectd.placement import Placement

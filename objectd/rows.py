@@ -18,8 +18,8 @@ from typing import NamedTuple
 
 import xxhash
 
+from core.ballot import ZERO
 from core.errors import Corrupt
-from core.stamp import ZERO
 from objectd import wire
 from objectd.index import BAD_ROW
 from objectd.record import Place

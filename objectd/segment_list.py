@@ -10,10 +10,10 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from core.ballast import NO_ROOM
+from core.checksummed_json import with_sum, without_sum
 from core.env import Disk
 from core.errors import Corrupt
-from core.summed import with_sum, without_sum
+from core.reserved_space import NO_ROOM
 from objectd.record import Place
 from objectd.walk import read_beside
 

@@ -16,13 +16,13 @@ from typing import NamedTuple
 
 import msgspec
 
+from core.ballot import ZERO, clock_of, config_of, make_ballot, stage_of
 from core.env import Buffer, Env
 from core.errors import Corrupt
-from core.frame import Frame
 from core.limits import MIB
-from core.link import Answering, FrameServer, ServerConnection
-from core.stamp import ZERO, clock_of, config_of, make_ballot, stage_of
-from core.trust import Trust
+from core.rpc.frame import Frame
+from core.rpc.link import Answering, FrameServer, ServerConnection
+from core.rpc.mtls import Trust
 from objectd import inventory, rows, wire
 from objectd import record as records
 from objectd.blobcalls import BlobCalls, status_of

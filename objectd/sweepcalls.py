@@ -8,9 +8,9 @@ from collections.abc import Callable, Coroutine
 from typing import Any
 
 from core.errors import Corrupt
-from core.frame import Frame
 from core.limits import MIB
-from core.link import ServerConnection
+from core.rpc.frame import Frame
+from core.rpc.link import ServerConnection
 from objectd import rows, wire
 from objectd.blobcalls import status_of
 from objectd.device import Device

@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterator
 
+from core.ballot import ZERO
 from core.errors import Corrupt
-from core.stamp import ZERO
 from objectd import record as records
 from objectd import rows, wire
 from objectd.device import Device

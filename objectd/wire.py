@@ -15,8 +15,8 @@ from typing import Annotated, Any, Generic, TypeVar
 import msgspec
 import xxhash
 
+from core.ballot import CONFIG_MAX, STAGE_MAX, ZERO
 from core.limits import OBJECT_NAME_BYTES_MAX
-from core.stamp import CONFIG_MAX, STAGE_MAX, ZERO
 
 # operations
 PREPARE = 1

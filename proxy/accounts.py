@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from core.identity_wire import PrincipalName
+from core.auth.identity_wire import PrincipalName
 from proxy.access.principal import People
 
 

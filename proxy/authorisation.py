@@ -13,7 +13,7 @@ from datetime import UTC, datetime
 from typing import NamedTuple
 
 from core.errors import NotFound, Refused
-from core.trace import note
+from core.observability.trace import note
 from proxy.access import container_acl, ownership, policy
 from proxy.access.actions import reads
 from proxy.access.condition import UNKNOWN

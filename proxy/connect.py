@@ -5,7 +5,7 @@ from __future__ import annotations
 from core.env import Env
 from core.errors import Corrupt
 from core.installation import Installation
-from core.trust import Trust
+from core.rpc.mtls import Trust
 from proxy.store.cluster import Cluster
 from ring.device import Device
 from ring.local import objectd_name

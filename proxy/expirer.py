@@ -12,7 +12,7 @@ import asyncio
 import logging
 
 from core.errors import PreconditionFailed, RingstackError, Stale, Unavailable
-from core.patience import SECOND_US
+from core.jump_safe_clock import SECOND_US
 from objectd import wire
 from proxy.store import names
 from proxy.store.cluster import Cluster, Target

@@ -11,10 +11,10 @@ from typing import Protocol
 from urllib.parse import urlsplit
 
 from core.env import Env
-from core.http import Request, Response
-from core.log import AccessLog
-from core.metrics import Metrics
-from core.request_recorder import RequestRecorder
+from core.http.request_recorder import RequestRecorder
+from core.http.server import Request, Response
+from core.observability.log import AccessLog
+from core.observability.metrics import Metrics
 from proxy.relay import service_of
 from proxy.traffic import Traffic
 

@@ -9,9 +9,9 @@ from __future__ import annotations
 from functools import partial
 from typing import NamedTuple, Protocol
 
-from core.access_rules import permits
-from core.identity_link import IdentityLink
-from core.identity_wire import PrincipalName
+from core.auth.access_rules import permits
+from core.auth.identity_client import IdentityLink
+from core.auth.identity_wire import PrincipalName
 from proxy.access.principal import ACCOUNT_PREFIX, People
 from proxy.accounts import Accounts
 from proxy.identity import PERSON, AccessKey, Holder, Identity, caller_of

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
-from core.identity import Identity as Verified
+from core.auth.identity import Identity as Verified
 from proxy.access.principal import ACCOUNT_PREFIX, Principal
 
 OPERATOR_ROLES = frozenset({"admin", "manager", "member", "swiftoperator"})

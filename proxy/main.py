@@ -13,18 +13,18 @@ from functools import partial
 from pathlib import Path
 from urllib.parse import quote, urlsplit
 
-from core import process
-from core.forwarded import TrustedProxies
-from core.http import HttpServer
-from core.identity_link import IdentityLink
-from core.identity_place import identity_place
+from core.auth.identity_address import identity_place
+from core.auth.identity_client import IdentityLink
+from core.auth.keyring import loaded
+from core.http.forwarded import TrustedProxies
+from core.http.server import HttpServer
+from core.http.server_certificate import tls_context
 from core.installation import Config, Installation, Secrets
-from core.keyring import loaded
-from core.log import AccessLog
-from core.metrics import Metrics
+from core.observability.log import AccessLog
+from core.observability.metrics import Metrics
 from core.real import RealEnv
-from core.server_certificate import tls_context
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
+from core.runtime import daemon
 from proxy import expirer
 from proxy.archiving import ArchivingStore
 from proxy.connect import connect
@@ -79,15 +79,15 @@ async def serve(data: Path, number: int) -> None:
     )
     await asyncio.gather(cluster.wait_up(CONNECT_S), identity.wait_synced(IDENTITY_S))
     port = await server.listen(
-        config.listen, config.object_port, listener=process.inherited_listener()
+        config.listen, config.object_port, listener=daemon.inherited_listener()
     )
-    metrics_port = await process.serve_metrics(metrics)
+    metrics_port = await daemon.serve_metrics(metrics)
     path = f"/metric/host/{quote(config.node, safe='')}/traffic"
     tasks = [asyncio.create_task(front.traffic.tell_for_ever(partial(api.call, "POST", path)))]
     if number == 0:
         tasks.append(asyncio.create_task(expirer.run_for_ever(cluster, store)))
-    process.report_ready({"http": port, "metrics": metrics_port})
-    await process.until_told(asyncio.Event())
+    daemon.report_ready({"http": port, "metrics": metrics_port})
+    await daemon.until_told(asyncio.Event())
     for task in tasks:
         task.cancel()
     await server.stop()
@@ -142,7 +142,7 @@ def main() -> None:
     parser.add_argument("--data", type=Path, required=True)
     parser.add_argument("--number", type=int, default=0)
     arguments = parser.parse_args()
-    process.run(lambda: serve(arguments.data, arguments.number))
+    daemon.run(lambda: serve(arguments.data, arguments.number))
 
 
 if __name__ == "__main__":

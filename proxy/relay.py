@@ -10,7 +10,7 @@ from xml.sax.saxutils import escape
 
 from core.api.client import Reply
 from core.errors import Refused, Unavailable
-from core.http import Request, Response
+from core.http.server import Request, Response
 
 SERVICES = {b"/iam/aws4_request": "iam", b"/sts/aws4_request": "sts"}
 ORIGIN = "x-ringstack-origin"

@@ -14,8 +14,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from core.api.client import Reply
 from core.env import Env
 from core.errors import RingstackError
-from core.http_message import Body, Request, Response
-from core.traffic import BUCKETS_MAX, NAME_BYTES_MAX, USED_MAX, Report, Used
+from core.http.message import Body, Request, Response
+from core.telemetry.traffic import BUCKETS_MAX, NAME_BYTES_MAX, USED_MAX, Report, Used
 from proxy.access.principal import ACCOUNT_PREFIX
 
 log = logging.getLogger("ringstack.metering")

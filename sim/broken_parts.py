@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.stamp import ZERO
+from core.ballot import ZERO
 from objectd import rows
 from objectd.acceptor import Acceptor
 from objectd.device import Device

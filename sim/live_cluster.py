@@ -21,11 +21,11 @@ import msgspec
 from cli import guests
 from cli.install import CODEC, install
 from cli.node import repair_now, store_welcome
-from core import keyring
+from core.auth import keyring
 from core.errors import Refused, Unavailable
 from core.real import RealEnv
-from core.roster import Member
-from core.trust import Trust
+from core.rpc.membership import Member
+from core.rpc.mtls import Trust
 from noded import authority, keeper, token, wire
 from proxy.repair.plan import piece_work, range_work
 from proxy.repair.tables import fetch_all

@@ -18,11 +18,11 @@ from apid.check.facts import COLUMNS, JOB
 from apid.check.gather import Values, rows_of
 from blockd.swift_chunks import ACCOUNT
 from core.api.client import Client
-from core.database import Database
+from core.auth.keyring import Keyring
+from core.auth.service_token import ServiceIdentity
 from core.installation import Installation, host_of
-from core.keyring import Keyring
 from core.real import RealEnv
-from core.service_identity import ServiceIdentity
+from core.sql.database import Database
 from sim.plane import rules
 from sim.plane.judge import SEEN, THERE
 from sim.plane.ledger import Ledger

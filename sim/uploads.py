@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from core.env import Env
-from core.http import Body, Response
+from core.http.server import Body, Response
 from proxy.identity import Identity
 from proxy.quota import Quotas
 from proxy.s3 import complete, multipart

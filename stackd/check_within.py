@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from core.errors import Refused
-from core.rows import Row
+from core.sql.rows import Row
 from stackd import parameters, stacks
 from stackd.expressions import Expressions
 from stackd.fault import TemplateFault

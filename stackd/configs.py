@@ -7,9 +7,9 @@ import datetime as dt
 import msgspec
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd.fault import StackFault
 from stackd.service import Service
 from stackd.tables import config

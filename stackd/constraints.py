@@ -13,7 +13,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.errors import Conflict, NotFound, Refused
-from core.rows import Row
+from core.sql.rows import Row
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds.kind import Task

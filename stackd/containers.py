@@ -8,7 +8,7 @@ from urllib.parse import quote, unquote, urlsplit
 
 from core.api.client import Reply
 from core.errors import Refused, Unavailable
-from core.rows import Row
+from core.sql.rows import Row
 
 TEMPLATE_BYTES_MAX = 1 << 20
 

@@ -17,10 +17,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
 from core.errors import Conflict, NotFound, Refused, Unavailable
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import exports, going_back, handover, restoration, retirement, snapshots, stacks
 from stackd.cloudformation import change_sets
 from stackd.expressions import Expressions

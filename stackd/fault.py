@@ -11,7 +11,7 @@ import msgspec
 
 from core.api.fault import JSON, Fault
 from core.errors import Refused
-from core.http import Response
+from core.http.server import Response
 
 log = logging.getLogger("ringstack.stacks")
 

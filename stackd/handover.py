@@ -7,9 +7,9 @@ from typing import Any
 
 import msgspec
 
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import exports, rights, stacks
 from stackd.fault import TemplateFault
 from stackd.restoration import HELD

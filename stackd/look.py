@@ -12,9 +12,9 @@ from typing import Any, TypeVar
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import stacks
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.kinds.kind import Task

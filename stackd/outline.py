@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from core.rows import Row
+from core.sql.rows import Row
 from stackd import stacks
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.functions import RESULT_CHARS_MAX, UNKNOWN, weight

@@ -6,7 +6,7 @@ import graphlib
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
-from core.rows import Row
+from core.sql.rows import Row
 from stackd.functions import UNKNOWN
 from stackd.kinds.nested import Nested
 from stackd.kinds.table import check_external, check_supported, fate, kind_of, properties_of

@@ -7,7 +7,7 @@ import logging
 import msgspec
 
 from core.errors import NotFound, Refused
-from core.rows import Row
+from core.sql.rows import Row
 from stackd import preview, stacks
 from stackd.expressions import Expressions
 from stackd.fault import MALFORMED_VALUE_ERRORS, reraise_programming_error

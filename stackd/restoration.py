@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from core.rows import Row
+from core.sql.rows import Row
 from stackd.environment import is_template
 
 HELD = "snapshot"  # in a resource's data: what the last snapshot has made of it

@@ -10,10 +10,10 @@ from collections.abc import Iterable
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
 from core.errors import Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import restoration, stacks
 from stackd.kinds import references
 from stackd.kinds.api import ApiKind

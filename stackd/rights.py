@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from core.identity import Identity
-from core.rows import Row
+from core.auth.identity import Identity
+from core.sql.rows import Row
 
 Admins = tuple[str, ...]  # ids of users
 LENT = "lent"  # in a resource's data: no administrator has said that it is the stack's

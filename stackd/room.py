@@ -7,9 +7,9 @@ from typing import Any
 import msgspec
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
 from core.errors import Refused
+from core.sql import rows
+from core.sql.database import Connection
 from stackd.fault import StackFault
 from stackd.tables import change_set, snapshot, stack
 

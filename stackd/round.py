@@ -6,9 +6,9 @@ import logging
 from collections import defaultdict
 from typing import Any
 
-from core import rows
 from core.errors import Refused, Unavailable
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from stackd import snapshots, stacks
 from stackd.fault import MALFORMED_VALUE_ERRORS, reraise_programming_error
 from stackd.kinds.kind import NeedsAdmin, Task

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.policy import Rule
+from core.auth.policy import Rule
 
 READER = "rule:project_reader"
 MEMBER = "rule:project_member"

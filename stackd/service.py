@@ -9,15 +9,15 @@ from functools import partial
 from typing import Any, TypeVar
 from weakref import WeakValueDictionary
 
-from core.addresses import Network
 from core.api.app import uuid_text
 from core.api.context import RequestContext
-from core.api.local import LocalApps
-from core.database import Connection, Database
+from core.api.in_process_client import LocalApps
+from core.auth.policy import Policy
+from core.auth.service_token import on_behalf
 from core.env import Env
-from core.fair_lock import ASKER
-from core.policy import Policy
-from core.service_identity import on_behalf
+from core.http.ssrf import Network
+from core.sql.database import Connection, Database
+from core.sql.fair_lock import ASKER
 from stackd.containers import Containers
 
 T = TypeVar("T")

@@ -10,10 +10,10 @@ from collections.abc import Iterator
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
 from core.errors import NotFound
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import handover, restoration, room, stacks
 from stackd.fault import StackFault
 from stackd.kinds.kind import Task

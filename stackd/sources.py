@@ -1,6 +1,6 @@
 """Templates and files that a request only names: by an address, or by a container of its project.
 
-They are fetched once, and kept among the stack's files. Only what is public on the Internet is asked (`core.addresses`), and the project's
+They are fetched once, and kept among the stack's files. Only what is public on the Internet is asked (`core.http.ssrf`), and the project's
 own objects. Others may write both, so what is made of them has no administrator's rights.
 """
 
@@ -14,11 +14,11 @@ from urllib.parse import quote
 
 import msgspec
 
-from core.addresses import Network
-from core.download import Fetcher
 from core.errors import Refused, Unavailable
-from core.outside import Outside
-from core.rows import Row
+from core.http.download import Fetcher
+from core.http.external_client import Outside
+from core.http.ssrf import Network
+from core.sql.rows import Row
 from stackd.containers import path_of
 from stackd.environment import is_template
 from stackd.fault import TemplateFault

@@ -8,10 +8,10 @@ from typing import Any, NamedTuple
 import msgspec
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection, after_commit
 from core.jobs.queue import Job, JobQueue, Requester
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection, after_commit
+from core.sql.rows import Row
 from stackd import masking, room
 from stackd.expressions import Expressions
 from stackd.fault import StackFault

@@ -8,9 +8,9 @@ from __future__ import annotations
 import msgspec
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import room, stacks
 from stackd.template import VERSION, VERSIONS
 from stackd.wanted import Wanted

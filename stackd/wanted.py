@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from core.rows import Row
+from core.sql.rows import Row
 from stackd import parameters, restoration
 from stackd.environment import Environment, is_template, merged
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error

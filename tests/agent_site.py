@@ -14,8 +14,8 @@ from computed.agent.api import LinkedApi
 from computed.agent.loop import Agent, Orders
 from computed.port import HostReport, Observed
 from core.api.client import Reply
-from core.database import Database
 from core.errors import Unavailable
+from core.sql.database import Database
 from sim.loop import SimLoop
 from sim.plane.database import Connection, path_of
 from tests.compute_site import ComputeSite, NearLink

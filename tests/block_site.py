@@ -18,19 +18,19 @@ from blockd.app import make_app, prepare, worker_of
 from blockd.port import ExportInfo, ExportRow, Limits
 from blockd.rules import RULES
 from blockd.service import Service
-from core import keyring as keys
-from core import rows
 from core.api.fault import unauthorized
-from core.authenticator import Authenticator
-from core.bearer import audit_text, seal
-from core.callbacks import Callbacks
-from core.database import migrate
+from core.auth import keyring as keys
+from core.auth.authenticator import Authenticator
+from core.auth.identity import Identity
+from core.auth.keyring import Keyring
+from core.auth.policy import Policy
+from core.auth.revocation import RevocationList
+from core.auth.token import audit_text, seal
 from core.errors import Conflict, NotFound, Refused, Unavailable
-from core.http import Request
-from core.identity import Identity
-from core.keyring import Keyring
-from core.policy import Policy
-from core.revocation import RevocationList
+from core.http.server import Request
+from core.sql import rows
+from core.sql.callbacks import Callbacks
+from core.sql.database import migrate
 from imaged import images
 from imaged.app import make_service, open_library
 from imaged.content import Contents

@@ -19,15 +19,15 @@ import networkd.service
 from blockd import attachments, snapshots, volumes
 from blockd.port import ExportInfo, Limits
 from blockd.volume_api import Volume, VolumeAPI, VolumeRequest
-from core import rows
 from core.api.app import Authenticate
 from core.api.context import RequestContext
-from core.callbacks import Callbacks
-from core.database import Connection
+from core.auth.policy import Policy
+from core.auth.service_token import SERVICE, on_behalf
 from core.jobs.worker import Finish, JobHandler
-from core.policy import Policy
-from core.rows import Row
-from core.service_identity import SERVICE, on_behalf
+from core.sql import rows
+from core.sql.callbacks import Callbacks
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import images, work
 from imaged.app import make_service, open_library
 from imaged.image_api import Image, ImageAPI

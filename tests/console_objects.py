@@ -8,16 +8,16 @@ from msgspec import msgpack
 
 from authd.authority import Authority
 from authd.lookups import LookUps
-from core import identity_wire as wire
 from core.api.client import Reply
-from core.authenticator import Authenticator
+from core.auth import identity_wire as wire
+from core.auth.authenticator import Authenticator
+from core.auth.identity import Identity
+from core.auth.identity_client import IdentityLink
 from core.env import Env
 from core.errors import Unavailable
-from core.http import Request
-from core.identity import Identity
-from core.identity_link import IdentityLink
-from core.metrics import Metrics
-from core.service_calls import whole
+from core.http.server import Request
+from core.observability.metrics import Metrics
+from core.rpc.service_server import whole
 from proxy.encryption.master import FixedMasters, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.front import Front
@@ -32,7 +32,7 @@ POLICIES = (Policy(0, "gold", "replicated", replicas=3, is_default=True),)
 
 
 class DirectLink:
-    """What `proxy.gate.LinkGate` asks of `core.identity_link.IdentityLink`, of the identity service in the same process."""
+    """What `proxy.gate.LinkGate` asks of `core.auth.identity_client.IdentityLink`, of the identity service in the same process."""
 
     def __init__(self, authority: Authority) -> None:
         self._verifier = Authenticator(authority.env, authority.keyring, authority.revoked)

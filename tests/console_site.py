@@ -25,9 +25,9 @@ from apid.storage import account_in
 from authd.doors import door
 from computed import hosts
 from computed.port import Capacity
-from core.http import Request, Response
+from core.http.server import Request, Response
 from core.installation import Config, Installation, Secrets
-from core.metrics import Metrics
+from core.observability.metrics import Metrics
 from dashboard.access import cookie_at
 from dashboard.console import Console
 from dashboard.tickets import Tickets

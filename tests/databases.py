@@ -11,8 +11,8 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import sqlite
-from core.database import Connect, Database
+from core.sql import sqlite
+from core.sql.database import Connect, Database
 
 ALL = ["sqlite", "postgresql"]
 USUAL = ALL if os.environ.get("RINGSTACK_ALL_DATABASES") else ALL[:1]

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from core.database import Database
+from core.sql.database import Database
 
 ROUNDS = 40
 ROUND_S = 0.25

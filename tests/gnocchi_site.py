@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any
 
 from core.api.fault import unauthorized
-from core.api.local import LocalApps
+from core.api.in_process_client import LocalApps
 from core.api.server import ApiServer
-from core.http import Request
-from core.identity import Identity
-from core.policy import Policy
+from core.auth.identity import Identity
+from core.auth.policy import Policy
+from core.http.server import Request
 from meterd.local_measures import LocalMeasures
 from meterd.metrics.app import make_app, prepare
 from meterd.metrics.rules import RULES

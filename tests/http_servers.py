@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from core.api.server import ApiServer
-from core.http import HttpServer
-from core.http_listener import Listener
+from core.http.listener import Listener
+from core.http.server import HttpServer
 
 _tried: list[type[Listener]] = []
 

@@ -15,8 +15,8 @@ from botocore.serialize import create_serializer
 
 from apid.iam.app import IAM, STS, make_app
 from apid.iam.rules import RULES
-from core.http import Request
-from core.policy import Policy
+from core.auth.policy import Policy
+from core.http.server import Request
 from tests.identity_site import ADDRESS, IdentitySite
 
 SERVICES = {"iam": IAM, "sts": STS}

@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 from authd.app import make_app, open_authority
 from authd.authority import Authority
 from authd.bootstrap import Plan, bootstrap
-from core import keyring as keys
-from core.http import Request, Response
-from core.keyring import Keyring
+from core.auth import keyring as keys
+from core.auth.keyring import Keyring
+from core.http.server import Request, Response
 from core.real import RealEnv
 from tests.databases import opened
 from tests.ending import end_all

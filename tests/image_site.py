@@ -13,16 +13,16 @@ import msgspec
 
 from authd import limits, services
 from authd.migrations import SCHEMA as IDENTITY
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import unauthorized
-from core.callbacks import Callbacks
-from core.database import Database, migrate
+from core.auth.identity import Identity
+from core.auth.policy import Policy
 from core.errors import NotFound
-from core.http import Request
-from core.identity import Identity
+from core.http.server import Request
 from core.jobs.worker import Worker
-from core.policy import Policy
+from core.sql import rows
+from core.sql.callbacks import Callbacks
+from core.sql.database import Database, migrate
 from imaged import images
 from imaged.app import make_service, open_library
 from imaged.library import Library

@@ -13,7 +13,7 @@ from cli import guests
 from cli.guest import image as guest_image
 from cli.openstack import OpenStack
 from core.installation import Installation
-from core.namespace import host_namespace
+from core.runtime.netns import host_namespace
 from networkd.agent.inside import within
 from sim.live_network import Network
 from tests import installing

@@ -12,8 +12,8 @@ from apid.storage import account_in
 from authd.tables import project
 from computed.agent.meters import LinkedMeterApi, Meters
 from computed.agent.outbox import Outbox
-from core import rows
-from core.policy import Policy
+from core.auth.policy import Policy
+from core.sql import rows
 from meterd.accounting.record import Record
 from meterd.alarms import app as alarms
 from meterd.alarms import events

@@ -11,9 +11,9 @@ from typing import Self
 
 import msgspec
 
-from core.keyring import Keyring
+from core.auth.keyring import Keyring
+from core.auth.service_token import ServiceIdentity
 from core.real import RealEnv
-from core.service_identity import ServiceIdentity
 from networkd.port import HostReport, HostState
 
 WAIT_S = 2

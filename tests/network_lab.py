@@ -26,13 +26,14 @@ from urllib.parse import parse_qs
 
 import msgspec
 
-from core import keyring, limits
-from core.http_message import Request, Response
+from core import limits
+from core.auth import keyring
+from core.http.message import Request, Response
 from core.installation import Config, Installation, Secrets
-from core.link import FrameServer
-from core.namespace import host_namespace, named
 from core.real import RealEnv, make_directory
-from core.service_calls import ServiceCalls
+from core.rpc.link import FrameServer
+from core.rpc.service_server import ServiceCalls
+from core.runtime.netns import host_namespace, named
 from networkd.agent import needs, tap
 from networkd.agent.inside import tool, within
 from networkd.port import HostReport, HostState

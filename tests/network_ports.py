@@ -7,8 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from core.api.context import RequestContext
-from core.database import Connection
-from core.policy import Policy
+from core.auth.policy import Policy
+from core.sql.database import Connection
 from networkd.port_api import Binding, Port, PortAPI
 from tests.network_site import PROJECTS, Item, NetworkSite
 

@@ -11,16 +11,16 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from core import keyring as keys
 from core.api.fault import unauthorized
-from core.authenticator import Authenticator
-from core.bearer import audit_text, seal
+from core.auth import keyring as keys
+from core.auth.authenticator import Authenticator
+from core.auth.identity import Identity
+from core.auth.keyring import Keyring
+from core.auth.policy import Policy
+from core.auth.revocation import RevocationList
+from core.auth.token import audit_text, seal
 from core.errors import Refused
-from core.http import Request
-from core.identity import Identity
-from core.keyring import Keyring
-from core.policy import Policy
-from core.revocation import RevocationList
+from core.http.server import Request
 from networkd.app import make_app, prepare
 from networkd.port import HostState
 from networkd.rules import RULES

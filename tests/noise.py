@@ -13,7 +13,7 @@ from typing import Any
 
 from core.api.action import Actions
 from core.api.route import Route
-from core.api.shape import Shape
+from core.api.schema import Shape
 
 VALUES: list[Any] = [
     *(None, True, 0, -1, 1, 2**31, 2**63, 2**70, 1.5, "", "x", "a\0b", "\ud7ff", "é" * 300, [], {}),

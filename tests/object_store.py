@@ -7,8 +7,8 @@ from typing import Any
 
 from core.api.client import Reply
 from core.env import Env
-from core.http_message import Request
-from core.service_calls import whole
+from core.http.message import Request
+from core.rpc.service_server import whole
 from proxy.swift.front import SwiftFront
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore

@@ -11,11 +11,11 @@ from apid.operate.app import make_app
 from apid.operate.rules import RULES
 from apid.operate.service import Service
 from core.api.app import App
-from core.api.local import LocalApps
-from core.http import Request
-from core.identity import Identity
+from core.api.in_process_client import LocalApps
+from core.auth.identity import Identity
+from core.auth.policy import Policy
+from core.http.server import Request
 from core.installation import Config, Installation, Secrets
-from core.policy import Policy
 from ring.draft import Draft
 from ring.store import RingStore
 from tests.identity_site import Reply, reply_of

@@ -11,7 +11,7 @@ from authd.bootstrap import Plan, bootstrap
 from core.api.app import refusal
 from core.api.fault import Fault
 from core.api.server import ApiServer
-from core.http import Request, Response
+from core.http.server import Request, Response
 from tests.compute_site import ComputeSite
 
 T = TypeVar("T")

@@ -16,13 +16,13 @@ from botocore.serialize import create_serializer
 from apid.iam.app import for_stack
 from apid.iam.rules import RULES as IAM_RULES
 from authd.authority import Authority
-from core import rows
 from core.api.context import RequestContext
-from core.database import Connection
-from core.identity import Identity
-from core.policy import Policy
-from core.rows import Row
-from core.service_identity import on_behalf
+from core.auth.identity import Identity
+from core.auth.policy import Policy
+from core.auth.service_token import on_behalf
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import engine, stacks
 from stackd.app import (
     PREFIX,

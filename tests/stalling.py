@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from core.http import HttpServer
+from core.http.server import HttpServer
 
 
 async def stall(server: HttpServer) -> None:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from typing import NamedTuple
 
-from core.bearer import NONCE_BYTES, key_of, unseal
-from core.bearer import seal as seal_bearer
+from core.auth.identity import Identity as Verified
+from core.auth.identity_wire import PrincipalName
+from core.auth.token import NONCE_BYTES, key_of, unseal
+from core.auth.token import seal as seal_bearer
 from core.env import Env
 from core.errors import Refused, Unavailable
-from core.identity import Identity as Verified
-from core.identity_wire import PrincipalName
 from proxy.gate import Login
 from proxy.identity import AccessKey, Identity
 

@@ -7,10 +7,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any
 from urllib.parse import parse_qsl
 
-from core import rows
 from core.errors import RingstackError
-from core.http_message import Request, Response
-from core.service_calls import CALLER
+from core.http.message import Request, Response
+from core.rpc.service_server import CALLER
+from core.sql import rows
 from meterd import tables
 from meterd.contract import Incoming
 from tests.alarm_definitions import METRIC

@@ -15,11 +15,11 @@ from typing import Protocol
 import msgspec
 from cryptography.exceptions import InvalidTag
 
-from core import keyring as keys
-from core.bearer import NONCE_BYTES, PRINT_BYTES
+from core.auth import keyring as keys
+from core.auth.keyring import Keyring
+from core.auth.token import NONCE_BYTES, PRINT_BYTES
 from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, Refused
-from core.keyring import Keyring
 from volume.cipher import KEY_BYTES
 from volume.objects import Objects
 

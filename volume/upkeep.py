@@ -14,7 +14,7 @@ from itertools import pairwise, takewhile
 from msgspec.structs import replace
 
 from core.errors import NotFound, RingstackError
-from core.patience import PatientClock
+from core.jump_safe_clock import PatientClock
 from volume.branch import Row, branch_prefix, entry_name
 from volume.checkpointer import MAP_PREFIX, Checkpointer
 from volume.entry import MOVE, Entry

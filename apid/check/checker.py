@@ -15,8 +15,8 @@ from core import limits
 from core.api.app import refusal
 from core.api.fault import JSON, Fault
 from core.errors import RingstackError
-from core.http import Handler, Request, Response
-from core.service_calls import caller_of
+from core.http.server import Handler, Request, Response
+from core.rpc.service_server import caller_of
 
 PATH = "/check"
 

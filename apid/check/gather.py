@@ -15,8 +15,8 @@ import sqlalchemy as sa
 from apid.check.facts import COLUMNS, Facts
 from blockd.service import Service as BlockService
 from computed.service import DOWN_AFTER_US
-from core.database import Connection
 from core.errors import RingstackError
+from core.sql.database import Connection
 from volume.port import VolumeInfo
 
 AT_ONCE = 500  # rows, then others have their turn

@@ -22,13 +22,13 @@ from computed import claims, hosts, placing, servers, told
 from computed.jobs.parts import binding_of
 from computed.service import Service as ComputeService
 from computed.subscriptions import ports_changed
-from core import rows
 from core.api.context import RequestContext
-from core.database import Connection, after_commit
+from core.auth.service_token import SERVICE
 from core.errors import Conflict
 from core.jobs.queue import Job, Requester
-from core.rows import Row
-from core.service_identity import SERVICE
+from core.sql import rows
+from core.sql.database import Connection, after_commit
+from core.sql.rows import Row
 from imaged import images
 from imaged.library import Library
 from networkd import ports

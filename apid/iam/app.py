@@ -26,11 +26,11 @@ from core.api.context import RequestContext
 from core.api.fault import Fault
 from core.api.query_protocol import FORM, SIGNED, XML, QueryFault, nested
 from core.api.route import OWN, Route, RouteTable
+from core.auth.identity_wire import KeyReply
+from core.auth.policy import Policy
+from core.auth.service_token import on_behalf
 from core.errors import NotFound, Refused
-from core.identity_wire import KeyReply
 from core.installation import Config, Installation, api_url
-from core.policy import Policy
-from core.service_identity import on_behalf
 
 STATUSES = {
     "AccessDenied": 403,

@@ -14,10 +14,10 @@ from authd.accounts import policies, principals
 from authd.authority import Authority
 from authd.times import instant
 from core.api.query_protocol import QueryFault
-from core.database import Connection
+from core.auth.identity_wire import KeyReply
 from core.errors import Refused
-from core.identity_wire import KeyReply
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 from proxy.access import policy
 from proxy.access.personal import joined
 

@@ -11,14 +11,14 @@ from collections.abc import Mapping, Sequence
 
 from authd.authority import Authority
 from authd.signers import holder_of
-from core import ec2_signature
 from core.api.app import Authenticate
 from core.api.query_protocol import FORM, QueryFault, form_of
-from core.ec2_signature import ALGORITHM, Described
+from core.auth import ec2_signature
+from core.auth.ec2_signature import ALGORITHM, Described
+from core.auth.identity import Identity
 from core.errors import Refused
-from core.http import Request
-from core.identity import Identity
-from core.service_calls import caller_of
+from core.http.server import Request
+from core.rpc.service_server import caller_of
 from proxy.relay import ORIGIN, Origin
 
 FORM_BYTES_MAX = 256 * 1024

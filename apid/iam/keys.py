@@ -14,9 +14,9 @@ from apid.iam.operation import Operation, changing, listing
 from authd import credentials
 from authd.accounts.members import USER, changed
 from authd.signers import STATUS
-from core import rows
 from core.errors import Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 
 OF_USER_MAX = 2
 ACCESS = re.compile(r"\w{16,128}", re.ASCII)

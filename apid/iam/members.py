@@ -23,9 +23,9 @@ from authd import users
 from authd.accounts import members
 from authd.accounts.members import GROUP, ROLE, USER
 from authd.tables.account import membership
-from core import rows
 from core.errors import Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 
 TABLE = members.TABLE
 NAMES = {USER: SHORT_NAME, GROUP: NAME, ROLE: SHORT_NAME}

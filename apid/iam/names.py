@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from typing import NamedTuple
 
-from core.rows import Row
+from core.sql.rows import Row
 
 NAME = re.compile(r"[\w+=,.@-]{1,128}", re.ASCII)
 SHORT_NAME = re.compile(r"[\w+=,.@-]{1,64}", re.ASCII)

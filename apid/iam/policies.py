@@ -23,9 +23,9 @@ from apid.iam.names import BUILT_IN, NAME, PATH, PATH_PREFIX, arn_of, policy_arn
 from apid.iam.operation import Operation, changing, listing, reading
 from authd.accounts import policies
 from authd.accounts.members import GROUP, ROLE, USER
-from core import rows
 from core.errors import Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 
 TABLE = policies.TABLE
 SCOPES = re.compile("All|AWS|Local")

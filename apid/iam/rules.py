@@ -6,7 +6,7 @@ have no role of the identity service and so never pass.
 
 from __future__ import annotations
 
-from core.policy import Rule
+from core.auth.policy import Rule
 
 SHOW, CHANGE = "iam:show", "iam:change"
 PROJECT = ("project",)

@@ -15,10 +15,10 @@ from apid.iam.names import SHORT_NAME, arn, arn_of
 from apid.iam.operation import Operation, reading
 from authd.accounts import members, numbers, sessions
 from authd.accounts.sessions import Made
-from core import rows
 from core.api.query_protocol import QueryFault
 from core.errors import Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from proxy.access.decision import context_of
 from proxy.access.personal import may_assume
 from proxy.access.policy import Policy, parse_identity, parse_trust

@@ -19,7 +19,7 @@ from core.duration import duration
 from core.env import Env
 from core.errors import RingstackError
 from core.installation import Config, Installation
-from core.link import Link
+from core.rpc.link import Link
 from noded.keeper import roster_of
 from objectd import wire
 from ring.local import objectd_name

@@ -8,9 +8,9 @@ from typing import Any
 from core.env import Env
 from core.errors import RingstackError
 from core.installation import Installation
-from core.link import Link
-from core.roster import Member, Roster
-from core.trust import Trust
+from core.rpc.link import Link
+from core.rpc.membership import Member, Roster
+from core.rpc.mtls import Trust
 from noded import wire
 from noded.keeper import roster_of
 from noded.spread import ask

@@ -7,8 +7,8 @@ from typing import Any
 
 import msgspec
 
-from core.daemon_state import DaemonState
 from core.installation import Installation
+from core.runtime.daemon_state import DaemonState
 
 HELPERS = ("dnsmasq", "libvirtd")
 

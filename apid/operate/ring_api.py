@@ -13,7 +13,7 @@ from apid.operate.service import Service, Sight
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.shape import Check, Shape, array, boolean, integer, text, wrong
+from core.api.schema import Check, Shape, array, boolean, integer, text, wrong
 from ring.goal import Goal, Throttle
 
 RATE_BYTES_S_MAX = 1 << 40

@@ -17,7 +17,7 @@ from apid.operate.ring_facts import cannot_lose, staged_changes
 from core.errors import Conflict, NotFound, Refused
 from core.installation import IDENTITY, RENAMING, Installation
 from core.real import check_writable, leave_to_owner, make_directory
-from core.trust import Trust
+from core.rpc.mtls import Trust
 from ring.device import Device
 from ring.draft import Draft
 from ring.epoch import Epoch

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.policy import Rule
+from core.auth.policy import Rule
 
 ADMIN = "rule:context_is_admin"
 LOOK = "operate:look"

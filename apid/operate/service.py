@@ -23,12 +23,12 @@ from apid.operate.space import Point, described
 from apid.operate.space_log import history, note
 from core.api.context import RequestContext
 from core.api.fault import Fault
-from core.api.local import LocalApps
+from core.api.in_process_client import LocalApps
+from core.auth.policy import Policy
+from core.auth.service_token import SERVICE
 from core.env import Env
 from core.errors import Conflict, NotFound, RingstackError, Unavailable
 from core.installation import Installation
-from core.policy import Policy
-from core.service_identity import SERVICE
 from proxy.rebalance.measure import arriving
 from proxy.store.cluster import Cluster
 from ring.goal import Goal

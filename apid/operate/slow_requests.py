@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from blockd import wire as volumes
-from core import service_wire as services
+from core.rpc import service_wire as services
 from meterd import wire as meters
 from objectd import wire as objects
 
@@ -46,18 +46,18 @@ WORDS = {  # for what requests ask by frames; others are told by their number
     }.items()
 }
 
-Line = tuple[str, str, str, str, int, int, str]  # as `core.log.AccessLog` writes them
+Line = tuple[str, str, str, str, int, int, str]  # as `core.observability.log.AccessLog` writes them
 
 
 class Trace(msgspec.Struct):
-    """As `core.log.AccessLog.add_trace` writes it."""
+    """As `core.observability.log.AccessLog.add_trace` writes it."""
 
     trace: str
     calls: list[tuple[str, str, int, int, int]]
 
 
 class Reasons(msgspec.Struct):
-    """As `core.log.AccessLog.add_notes` writes them."""
+    """As `core.observability.log.AccessLog.add_notes` writes them."""
 
     why: str
     said: list[str]

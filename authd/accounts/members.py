@@ -14,11 +14,11 @@ from authd.tables.account import attachment, inline_policy, member, membership
 from authd.tables.credential import credential
 from authd.tables.project import project
 from authd.tables.revocation import revocation
-from core import rows
-from core.database import Connection
+from core.auth.revocation import ACCOUNT
 from core.errors import Refused
-from core.revocation import ACCOUNT
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = member
 USER, GROUP, ROLE = "user", "group", "role"

@@ -5,9 +5,9 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.tables.account import account
-from core import rows
-from core.database import Connection
 from core.env import Env
+from core.sql import rows
+from core.sql.database import Connection
 
 FIRST, COUNT = 10**11, 9 * 10**11
 

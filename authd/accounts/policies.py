@@ -17,10 +17,10 @@ from authd.tables.account import (
     policy,
     policy_version,
 )
-from core import rows
-from core.database import Connection
 from core.errors import Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE, VERSIONS = policy, policy_version
 OF_ACCOUNT_MAX = 1500

@@ -10,10 +10,10 @@ from authd import users
 from authd.accounts import members
 from authd.tables.account import account
 from authd.tables.project import project
-from core import rows
-from core.database import Connection
-from core.identity_wire import PrincipalName
-from core.rows import Row
+from core.auth.identity_wire import PrincipalName
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 Ids = dict[tuple[str, str, str], str]  # by where a name means somebody, what they are, and the name
 

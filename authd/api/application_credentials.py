@@ -10,12 +10,11 @@ from authd.authority import Authority
 from authd.delegation import refuse_for_application_credentials
 from authd.familiar import asker_of
 from authd.times import instant, parsed
-from core import rows
 from core.api.call import Call
 from core.api.fault import Fault, bad_request, forbidden
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.shape import (
+from core.api.schema import (
     ID,
     NAME,
     Attributes,
@@ -27,9 +26,10 @@ from core.api.shape import (
     nullable,
     text,
 )
-from core.database import Connection
-from core.rows import Row
-from core.secret_word import secret_word
+from core.auth.random_secret import secret_word
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 SECRET_BYTES = 64
 RULES_MAX = 1000

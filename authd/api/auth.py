@@ -22,12 +22,12 @@ from core.api.call import Answer, Call
 from core.api.fault import bad_request, not_found, unauthorized
 from core.api.listing import collection
 from core.api.route import OWN, PUBLIC, Route
-from core.api.shape import Shape, anything, array, text
-from core.authenticator import Authenticator
-from core.bearer import NONCE_BYTES, RECEIPT_PREFIX, audit_text, seal, unseal
+from core.api.schema import Shape, anything, array, text
+from core.auth.authenticator import Authenticator
+from core.auth.identity import Identity
+from core.auth.revocation import AUDIT
+from core.auth.token import NONCE_BYTES, RECEIPT_PREFIX, audit_text, seal, unseal
 from core.errors import Refused
-from core.identity import Identity
-from core.revocation import AUDIT
 
 RECEIPT_LIFE_US = 300_000_000
 RECEIPT = "Openstack-Auth-Receipt"

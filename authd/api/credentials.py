@@ -9,14 +9,14 @@ import msgspec
 from authd import credentials, projects, users
 from authd.authority import Authority
 from authd.delegation import refuse_any
-from core import rows
 from core.api.call import Call
 from core.api.fault import bad_request, forbidden
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.shape import ID, Attributes, Shape, nullable, text
-from core.rows import Row
-from core.turns import in_turns
+from core.api.schema import ID, Attributes, Shape, nullable, text
+from core.cooperative_yield import in_turns
+from core.sql import rows
+from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {
     "blob": text(most=65_536),

@@ -8,8 +8,8 @@ from authd import domain_options, domains
 from authd.authority import Authority
 from core.api.call import Answer, Call
 from core.api.route import Route
-from core.api.shape import Shape, plain_object
-from core.database import Connection
+from core.api.schema import Shape, plain_object
+from core.sql.database import Connection
 
 BODY = Shape({"config": plain_object}, ["config"], more=False)
 COMPLIANCE = ("password_regex", "password_regex_description")

@@ -7,11 +7,10 @@ from typing import Any
 from authd import domains, tags
 from authd.api import immutable
 from authd.authority import Authority
-from core import rows
 from core.api.call import Call
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.shape import (
+from core.api.schema import (
     DESCRIPTION,
     ID,
     SHORT_NAME,
@@ -22,7 +21,8 @@ from core.api.shape import (
     nullable,
     text,
 )
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {
     "name": SHORT_NAME,

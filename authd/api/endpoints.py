@@ -6,13 +6,13 @@ from typing import Any
 
 from authd import endpoints, regions
 from authd.authority import Authority
-from core import rows
 from core.api.call import Call
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.shape import URL, Attributes, Shape, boolean, choice, nullable, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import URL, Attributes, Shape, boolean, choice, nullable, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {
     "service_id": text(1, 64),

@@ -13,12 +13,11 @@ from authd.api.projects import shown as project_shown
 from authd.authority import Authority
 from authd.reachable import reachable
 from authd.scope import Scope
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import bad_request, conflict, not_found, unauthorized
 from core.api.listing import collection
 from core.api.route import OWN, PUBLIC, Route
-from core.api.shape import (
+from core.api.schema import (
     DESCRIPTION,
     ID,
     URL,
@@ -30,9 +29,10 @@ from core.api.shape import (
     nullable,
     text,
 )
-from core.database import Connection
-from core.revocation import PROVIDER
-from core.rows import Row
+from core.auth.revocation import PROVIDER
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 BASE = "/v3/OS-FEDERATION"
 IDP, MAPPING, SERVICE = "identity_provider", "mapping", "service_provider"

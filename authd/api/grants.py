@@ -15,8 +15,8 @@ from core.api.call import Call
 from core.api.fault import bad_request, forbidden
 from core.api.listing import collection
 from core.api.route import Handler, Route
-from core.database import Connection
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 ACTORS = ("user", "group")
 

@@ -9,14 +9,14 @@ from authd import application_credentials, domains, groups, powers, users
 from authd.api import users as user_api
 from authd.api.projects import own_domain
 from authd.authority import Authority
-from core import rows
 from core.api.call import Call
 from core.api.fault import bad_request, not_found
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.shape import DESCRIPTION, ID, NAME, SHORT_NAME, Attributes, Shape, nullable
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import DESCRIPTION, ID, NAME, SHORT_NAME, Attributes, Shape, nullable
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {
     "name": SHORT_NAME,

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from core.api.fault import forbidden
-from core.api.shape import Shape, boolean, nullable
-from core.rows import Row
+from core.api.schema import Shape, boolean, nullable
+from core.sql.rows import Row
 
 OPTIONS = Shape({"immutable": nullable(boolean)}, more=False)
 

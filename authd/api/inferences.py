@@ -6,12 +6,12 @@ from typing import Any
 
 from authd import roles
 from authd.authority import Authority
-from core import rows
 from core.api.call import Call
 from core.api.fault import not_found
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 
 def shown(call: Call, row: Row) -> dict[str, Any]:

@@ -6,14 +6,14 @@ from typing import Any
 
 from authd import limit_models, limits
 from authd.authority import Authority
-from core import rows
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.shape import ID, Attributes, Shape, array, integer, nullable, text
-from core.identity import Identity
-from core.rows import Row
+from core.api.schema import ID, Attributes, Shape, array, integer, nullable, text
+from core.auth.identity import Identity
+from core.sql import rows
+from core.sql.rows import Row
 
 LIMIT = integer(-1, 2**31 - 1)
 PLACE: Attributes = {

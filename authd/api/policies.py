@@ -8,14 +8,14 @@ from authd import endpoints, policies, regions, services
 from authd.api import endpoints as endpoint_api
 from authd.authority import Authority
 from authd.policies import Place
-from core import rows
 from core.api.call import Call
 from core.api.fault import not_found
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.shape import Attributes, Shape, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Attributes, Shape, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {"blob": text(most=65_536), "type": text(1, 255)}
 CREATE = Shape({"policy": Shape(ATTRIBUTES, ["blob", "type"])}, ["policy"], more=False)

@@ -7,12 +7,11 @@ from typing import Any
 from authd import domains, powers, projects, tags
 from authd.api import immutable
 from authd.authority import Authority
-from core import rows
 from core.api.call import Call
 from core.api.fault import bad_request, forbidden
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.shape import (
+from core.api.schema import (
     DESCRIPTION,
     ID,
     SHORT_NAME,
@@ -23,8 +22,9 @@ from core.api.shape import (
     nullable,
     text,
 )
-from core.identity import Identity
-from core.rows import Row
+from core.auth.identity import Identity
+from core.sql import rows
+from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {
     "name": SHORT_NAME,

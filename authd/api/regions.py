@@ -6,13 +6,13 @@ from typing import Any
 
 from authd import regions
 from authd.authority import Authority
-from core import rows
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.shape import Attributes, Shape, nullable, text
-from core.rows import Row
+from core.api.schema import Attributes, Shape, nullable, text
+from core.sql import rows
+from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {
     "id": text(0, 255),

@@ -7,13 +7,13 @@ from typing import Any
 from authd import domains, roles
 from authd.api import immutable
 from authd.authority import Authority
-from core import rows
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.shape import DESCRIPTION, ID, NAME, Attributes, Shape, nullable
-from core.rows import Row
+from core.api.schema import DESCRIPTION, ID, NAME, Attributes, Shape, nullable
+from core.sql import rows
+from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {
     "name": NAME,

@@ -6,12 +6,12 @@ from typing import Any
 
 from authd import services
 from authd.authority import Authority
-from core import rows
 from core.api.call import Call
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.shape import Attributes, Shape, boolean, nullable, text
-from core.rows import Row
+from core.api.schema import Attributes, Shape, boolean, nullable, text
+from core.sql import rows
+from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {
     "type": text(1, 255),

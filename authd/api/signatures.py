@@ -13,14 +13,14 @@ from typing import Any
 from authd import tokens
 from authd.authority import Authority
 from authd.signers import signer_of
-from core import ec2_signature
 from core.api.call import Answer, Call
 from core.api.fault import bad_request, unauthorized
 from core.api.route import Route
-from core.api.shape import Shape, plain_object, text
-from core.ec2_signature import Described
+from core.api.schema import Shape, plain_object, text
+from core.auth import ec2_signature
+from core.auth.ec2_signature import Described
+from core.auth.identity import Identity
 from core.errors import Refused
-from core.identity import Identity
 
 S3 = Shape(
     {

@@ -12,9 +12,9 @@ from authd.authority import Authority
 from core.api.call import Answer, Call
 from core.api.fault import bad_request, not_found
 from core.api.route import Route
-from core.api.shape import Shape, array, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, array, text
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 NAME = re.compile(r"[^,/]{1,255}")
 TAG = text(1, 255, pattern=r"[^,/]*")

@@ -11,24 +11,14 @@ from authd.api.application_credentials import role_of, time_of
 from authd.authority import Authority
 from authd.delegation import refuse_for_trusts, refuse_other_trusts
 from authd.times import instant_or_none
-from core import rows
 from core.api.call import Call
 from core.api.fault import forbidden, not_found
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.shape import (
-    ID,
-    NAME,
-    Attributes,
-    Shape,
-    array,
-    boolean,
-    integer,
-    nullable,
-    text,
-)
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import ID, NAME, Attributes, Shape, array, boolean, integer, nullable, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 ROLE = Shape({"id": ID, "name": NAME}, more=False, least=1)
 ATTRIBUTES: Attributes = {

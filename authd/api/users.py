@@ -14,13 +14,12 @@ from authd.delegation import refuse_any
 from authd.familiar import Asker, asker_of
 from authd.reachable import reachable
 from authd.times import instant_or_none, parsed
-from core import rows
 from core.api.call import Call
 from core.api.fault import bad_request, unauthorized
 from core.api.listing import collection
 from core.api.query import Query
 from core.api.route import PUBLIC, Route
-from core.api.shape import (
+from core.api.schema import (
     ID,
     NAME,
     Attributes,
@@ -31,8 +30,9 @@ from core.api.shape import (
     plain_object,
     text,
 )
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 PASSWORD_CHARS_MAX = 4096
 OPTIONS = Shape(

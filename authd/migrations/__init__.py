@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from authd.tables import metadata
-from core.database import Schema
+from core.sql.database import Schema
 
 HEAD = "0009"
 SCHEMA = Schema(metadata, str(Path(__file__).parent), "identity_version", HEAD)

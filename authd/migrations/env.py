@@ -3,6 +3,6 @@
 from __future__ import annotations
 
 from authd.tables import metadata
-from core.migration import run_revisions
+from core.sql.migration import run_revisions
 
 run_revisions(metadata)

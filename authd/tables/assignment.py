@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.columns import ID_CHARS, reference
+from core.sql.columns import ID_CHARS, reference
 
 # actor: "user" or "group"; target: "project", "domain" or "system" (target_id "system").
 assignment = sa.Table(

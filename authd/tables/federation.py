@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.columns import flag_column, reference, text_column
+from core.sql.columns import flag_column, reference, text_column
 
 identity_provider = sa.Table(
     "identity_provider",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.columns import number_column, reference, time_column
+from core.sql.columns import number_column, reference, time_column
 
 passcode = sa.Table(
     "identity_passcode",

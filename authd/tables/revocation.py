@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.columns import text_column, time_column
+from core.sql.columns import text_column, time_column
 
 revocation = sa.Table(
     "identity_revocation",

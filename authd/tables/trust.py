@@ -5,7 +5,14 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.columns import flag_column, id_column, object_column, reference, text_column, time_column
+from core.sql.columns import (
+    flag_column,
+    id_column,
+    object_column,
+    reference,
+    text_column,
+    time_column,
+)
 
 trust = sa.Table(
     "identity_trust",

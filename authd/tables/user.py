@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.tables.metadata import metadata
-from core.columns import (
+from core.sql.columns import (
     NAME_CHARS,
     flag_column,
     id_column,

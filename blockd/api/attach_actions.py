@@ -12,13 +12,13 @@ from blockd.api.shape import CONNECTOR, nothing
 from blockd.service import Service
 from blockd.sight import allowed
 from blockd.states import VolumeEvent
-from core import rows
 from core.api.action import Action
 from core.api.call import Call
 from core.api.fault import bad_request
-from core.api.shape import Shape, choice, nullable, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, choice, nullable, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 RULE = "volume_extension:volume_actions"
 SHORT = nullable(text(0, 255))

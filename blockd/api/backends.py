@@ -17,13 +17,13 @@ from blockd.listing import truth as asked
 from blockd.service import BACKEND, ZONE, Service
 from blockd.tables import service as service_tables
 from blockd.times import instant
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request
 from core.api.route import OWN, Route
-from core.api.shape import Shape, nullable, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, nullable, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = service_tables.service
 SHORT = nullable(text(0, 255))

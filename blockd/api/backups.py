@@ -17,14 +17,14 @@ from blockd.service import ZONE, Service
 from blockd.sight import about, allowed, own_project, row_of
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
 from blockd.times import instant, instant_or_none
-from core import rows
 from core.api.action import Action, Actions
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.shape import Shape, nullable, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, nullable, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = backups.TABLE
 CONTAINER = nullable(text(0, 100, pattern=r"[A-Za-z0-9._-]*"))

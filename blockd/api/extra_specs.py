@@ -9,13 +9,13 @@ from blockd.api.paths import both
 from blockd.api.shape import one, specs, whole
 from blockd.api.volume_types import readable
 from blockd.service import Service
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.shape import Shape, choice, nullable, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, choice, nullable, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 MANY = one("extra_specs", specs)
 RULE = "volume_extension:types_extra_specs"

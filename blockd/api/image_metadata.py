@@ -11,9 +11,9 @@ from blockd.sight import allowed
 from core.api.action import Action
 from core.api.call import Call
 from core.api.fault import Fault
-from core.api.shape import text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import text
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 
 class ImageMetadata:

@@ -17,7 +17,7 @@ from blockd.sight import own_project
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.shape import Shape, nullable, plain_object, text
+from core.api.schema import Shape, nullable, plain_object, text
 
 SHORT = nullable(text(0, 255))
 VOLUME = one(

@@ -11,12 +11,12 @@ from blockd.api.paths import both
 from blockd.api.shape import metadata, one
 from blockd.service import Service
 from blockd.sight import allowed
-from core import rows
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 MANY = one("metadata", metadata)
 SINGLE = one("meta", metadata)

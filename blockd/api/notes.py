@@ -17,12 +17,12 @@ from blockd.listing import Listing, answer, owned, page
 from blockd.service import Service
 from blockd.sight import allowed, named_project
 from blockd.times import instant
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import Fault
 from core.api.route import OWN, Route
-from core.api.shape import Shape, text
-from core.rows import Row
+from core.api.schema import Shape, text
+from core.sql import rows
+from core.sql.rows import Row
 
 MESSAGES = Listing(
     messages.TABLE,

@@ -14,13 +14,13 @@ from blockd.fault import absent
 from blockd.listing import Listing, answer, page
 from blockd.listing import truth as asked
 from blockd.service import Service
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
-from core.api.shape import Shape, array, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, array, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = volume_types.QOS
 TYPES = volume_types.TABLE

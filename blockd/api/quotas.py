@@ -10,12 +10,12 @@ from blockd.api.shape import number, one
 from blockd.listing import truth as asked
 from blockd.service import Service
 from blockd.sight import named_project
-from core import rows
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.shape import Shape
-from core.database import Connection
+from core.api.schema import Shape
+from core.sql import rows
+from core.sql.database import Connection
 
 LIMIT_MAX = 2**31 - 1
 QUOTA_SET = one("quota_set", Shape({}))

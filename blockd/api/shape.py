@@ -9,7 +9,7 @@ import re
 from typing import Any
 
 from core.api.fault import bad_request
-from core.api.shape import Check, Shape, anything, nullable, plain_object, text, wrong
+from core.api.schema import Check, Shape, anything, nullable, plain_object, text, wrong
 
 UUID = re.compile(r"[0-9a-fA-F]{8}-?([0-9a-fA-F]{4}-?){3}[0-9a-fA-F]{12}")
 TRUE = frozenset({True, "1", "true", "True", "TRUE", "on", "ON", "t", "T", "yes", "YES", "y"})

@@ -12,14 +12,14 @@ from blockd.service import Service
 from blockd.sight import about, allowed, own_project, row_of
 from blockd.states import SNAPSHOT_STATUSES, SnapshotEvent
 from blockd.times import instant, instant_or_none
-from core import rows
 from core.api.action import Action, Actions
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.shape import Attributes, Shape, anything, nullable, text
-from core.database import Connection, changed, happened
-from core.rows import Row
+from core.api.schema import Attributes, Shape, anything, nullable, text
+from core.sql import rows
+from core.sql.database import Connection, changed, happened
+from core.sql.rows import Row
 
 NAMES: Attributes = {
     "name": NAME,

@@ -20,13 +20,13 @@ from blockd.sight import allowed, own_project
 from blockd.states import VolumeEvent
 from blockd.tables import transfer
 from blockd.times import instant
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.shape import Shape, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = transfer.transfer
 OLD, NEW = "os-volume-transfer", "volume-transfers"

@@ -31,9 +31,9 @@ from core.api.action import Action, Actions
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.shape import Shape, boolean, choice, nullable, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, boolean, choice, nullable, text
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 ADMIN = "volume_extension:volume_admin_actions"
 RESET = Shape(

@@ -12,8 +12,8 @@ from blockd.service import Service
 from blockd.sight import about
 from blockd.times import instant, instant_or_none
 from core.api.call import Call
-from core.database import Connection
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 
 class Context(NamedTuple):

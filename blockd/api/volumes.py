@@ -16,13 +16,13 @@ from blockd.listing import truth as asked
 from blockd.service import Service
 from blockd.sight import about, allowed, own_project
 from blockd.times import parsed
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.shape import Attributes, Shape, anything, nullable, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Attributes, Shape, anything, nullable, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {
     "name": NAME,

@@ -6,9 +6,9 @@ from blockd import attachments, serving
 from blockd.jobs.handler import Finish, JobHandler, nothing
 from blockd.service import Service
 from blockd.states import AttachmentEvent
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 
 async def expire(service: Service, work: Row) -> Finish:

@@ -20,11 +20,11 @@ from blockd.manifest import CHUNK_BYTES, About, Chunk, Manifest
 from blockd.service import GIB, Service
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
 from blockd.volume_types import TABLE as TYPES
-from core import rows
-from core.database import Connection
 from core.errors import Conflict, NotFound, Refused
 from core.jobs.attempt import confirm
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from volume.port import Disk
 
 

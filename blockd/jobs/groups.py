@@ -6,10 +6,10 @@ from blockd import groups, messages, names, serving, snapshots, volumes
 from blockd.jobs.handler import Finish, JobHandler
 from blockd.service import Service
 from blockd.states import SnapshotEvent, VolumeEvent
-from core import rows
-from core.database import Connection
 from core.errors import NotFound, Unavailable
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 
 async def delete(service: Service, work: Row) -> Finish:

@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import TypeAlias
 
 from blockd.service import Service
-from core.database import Connection
 from core.jobs import worker
+from core.sql.database import Connection
 
 JobHandler: TypeAlias = worker.JobHandler[Service]
 Finish = worker.Finish

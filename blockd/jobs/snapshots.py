@@ -9,9 +9,9 @@ from blockd import work as queue
 from blockd.jobs.handler import Finish, JobHandler, nothing
 from blockd.service import Service
 from blockd.states import SnapshotEvent
-from core.database import Connection
 from core.errors import Conflict
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 
 async def create(service: Service, work: Row) -> Finish:

@@ -15,13 +15,13 @@ from blockd import work as queue
 from blockd.jobs.handler import Finish, JobHandler
 from blockd.service import Service
 from blockd.states import VolumeEvent
-from core import rows
 from core.api.context import RequestContext
 from core.api.fault import conflict
-from core.database import Connection, after_commit
+from core.auth.service_token import SERVICE
 from core.errors import Conflict, Refused, Unavailable
-from core.rows import Row
-from core.service_identity import SERVICE
+from core.sql import rows
+from core.sql.database import Connection, after_commit
+from core.sql.rows import Row
 from imaged.image_api import Location
 
 KIND = "volume.upload"

@@ -16,13 +16,13 @@ from blockd.jobs import uploads
 from blockd.jobs.handler import Finish, JobHandler, nothing
 from blockd.service import GIB, Service
 from blockd.states import SnapshotEvent, VolumeEvent
-from core import rows
 from core.api.context import RequestContext
-from core.callbacks import Event
-from core.database import Connection
+from core.auth.service_token import on_behalf
 from core.errors import Conflict, Refused
-from core.rows import Row
-from core.service_identity import on_behalf
+from core.sql import rows
+from core.sql.callbacks import Event
+from core.sql.database import Connection
+from core.sql.rows import Row
 from volume.port import IMAGES
 
 MAKING: Mapping[str, queue.OnFailure | None] = {

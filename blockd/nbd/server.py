@@ -21,11 +21,11 @@ from blockd.nbd.negotiation import Agreed, Negotiation, Offer
 from blockd.nbd.psk import Psk, psk_context
 from blockd.nbd.transmission import Transmission
 from blockd.nbd.wire import Transmission as Flags
-from core.admission import Admission, origin_of
 from core.errors import Corrupt
-from core.link import remove_socket, short_path
+from core.http.admission import Admission, origin_of
 from core.real import leave_to_owner, make_directory
-from core.trust import Trust, peer_name
+from core.rpc.link import remove_socket, short_path
+from core.rpc.mtls import Trust, peer_name
 
 log = logging.getLogger("ringstack.nbd")
 

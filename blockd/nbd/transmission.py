@@ -19,7 +19,7 @@ from blockd.nbd import wire
 from blockd.nbd.negotiation import ALLOCATION, DIFFERENCE, Agreed
 from blockd.nbd.wire import Command, Error, Flag, Replies, Request, StatusRun
 from core.errors import Corrupt, Full, Refused, RingstackError
-from core.memory import unfilled
+from core.runtime.malloc_tuning import unfilled
 from volume.port import Extent, Fenced, Taken
 
 log = logging.getLogger("ringstack.nbd")

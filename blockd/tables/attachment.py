@@ -8,7 +8,14 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from blockd.tables.metadata import metadata
-from core.columns import NAME_CHARS, id_column, object_column, reference, text_column, time_column
+from core.sql.columns import (
+    NAME_CHARS,
+    id_column,
+    object_column,
+    reference,
+    text_column,
+    time_column,
+)
 
 attachment = sa.Table(
     "block_attachment",

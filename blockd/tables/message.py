@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from blockd.tables.metadata import metadata
-from core.columns import id_column, text_column, time_column
+from core.sql.columns import id_column, text_column, time_column
 
 message = sa.Table(
     "block_message",

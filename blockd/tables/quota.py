@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from blockd.tables.metadata import metadata
-from core.columns import NAME_CHARS, id_column, number_column, text_column
+from core.sql.columns import NAME_CHARS, id_column, number_column, text_column
 
 quota = sa.Table(
     "block_quota",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from blockd.tables.metadata import metadata
-from core.columns import NAME_CHARS, flag_column, text_column, time_column
+from core.sql.columns import NAME_CHARS, flag_column, text_column, time_column
 
 service = sa.Table(
     "block_service",

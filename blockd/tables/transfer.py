@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from blockd.tables.metadata import metadata
-from core.columns import NAME_CHARS, flag_column, id_column, reference, text_column, time_column
+from core.sql.columns import NAME_CHARS, flag_column, id_column, reference, text_column, time_column
 
 transfer = sa.Table(
     "block_transfer",

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from blockd.tables.metadata import metadata
-from core.columns import flag_column, id_column, number_column, text_column, time_column
+from core.sql.columns import flag_column, id_column, number_column, text_column, time_column
 
 unmanaged = sa.Table(
     "block_unmanaged",

@@ -19,9 +19,9 @@ from cli.fsck.findings import Finding, Report
 from cli.fsck.pieces import Lack, Pieces, lack_of
 from cli.fsck.ranges import Held, doubtful, held_of, lagging, miscounted
 from core import checksum
+from core.ballot import ZERO
 from core.errors import Corrupt, RingstackError, Unavailable
-from core.frame import Frame
-from core.stamp import ZERO
+from core.rpc.frame import Frame
 from objectd import rows, wire
 from proxy.repair.peers import answer, ask
 from proxy.store import names

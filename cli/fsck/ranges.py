@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from cli.fsck.findings import Finding
-from core.stamp import ZERO
+from core.ballot import ZERO
 from objectd import rows, wire
 from proxy.store.majority import Majority
 

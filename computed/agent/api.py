@@ -12,7 +12,7 @@ from computed.port import Domain, HostReport, HostWanted, Remembered
 from core.api.client import Reply
 from core.errors import NotFound, Unavailable
 from core.installation import Installation
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
 
 PREFIX = "/compute"
 MARGIN_S = 10.0

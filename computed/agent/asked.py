@@ -14,14 +14,14 @@ import msgspec
 from computed.agent.console_lines import ConsoleLines
 from computed.agent.freezer import Freezer
 from computed.port import Hypervisor
-from core import service_wire as wire
 from core.env import Env
 from core.errors import NotFound, Refused, RingstackError
-from core.frame import Frame
-from core.http_message import Request, Response
+from core.http.message import Request, Response
 from core.installation import Installation
-from core.link import FrameServer, ServerConnection
-from core.service_calls import ServiceCalls
+from core.rpc import service_wire as wire
+from core.rpc.frame import Frame
+from core.rpc.link import FrameServer, ServerConnection
+from core.rpc.service_server import ServiceCalls
 
 PASSWORD_BYTES_MAX = 4096
 LEASE_BYTES_MAX = 64

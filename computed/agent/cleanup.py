@@ -16,11 +16,11 @@ from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
 from computed.agent.place import Place
 from computed.port import PAUSED, RUNNING, Capacity, Hypervisor
-from core import log as logs
 from core.errors import RingstackError
 from core.installation import Installation
-from core.namespace import host_namespace
+from core.observability import log as logs
 from core.real import RealEnv
+from core.runtime.netns import host_namespace
 
 log = logging.getLogger("ringstack.compute")
 

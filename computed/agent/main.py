@@ -25,12 +25,12 @@ from computed.agent.meters import measure_for_ever, open_meters
 from computed.agent.outbox import METERS
 from computed.agent.place import Place
 from computed.port import Capacity
-from core import process
 from core.installation import Installation
-from core.metrics import Metrics
-from core.namespace import ensure, host_namespace
+from core.observability.metrics import Metrics
 from core.real import RealEnv, make_directory
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
+from core.runtime import daemon
+from core.runtime.netns import ensure, host_namespace
 
 log = logging.getLogger("ringstack.compute")
 
@@ -79,10 +79,10 @@ async def serve(data: Path) -> None:
     orders = Orders(place.orders)
     agent = Agent(place.host, hypervisor, api, orders, boots_max=boots_max, memory=memory)
 
-    metrics_port = await process.serve_metrics(
+    metrics_port = await daemon.serve_metrics(
         Metrics(lambda: {"compute_machines": len(agent.observed)})
     )
-    process.report_ready({"metrics": metrics_port})
+    daemon.report_ready({"metrics": metrics_port})
     log.info("guests run by %s", "the processor" if kind == "kvm" else "software emulation")
     kept, look = place.directory / METERS, hypervisor.statistics
     meters = partial(open_meters, env, place.host, look, link, kept, installation)
@@ -92,8 +92,8 @@ async def serve(data: Path) -> None:
         asyncio.create_task(measure_for_ever(meters)),
         asyncio.create_task(libvirtd.keep(host_uuid)),
     ]
-    told = asyncio.create_task(process.until_told(asyncio.Event()))
-    await process.while_running(told, running)
+    told = asyncio.create_task(daemon.until_told(asyncio.Event()))
+    await daemon.while_running(told, running)
     for task in running:
         task.cancel()
     await asyncio.gather(*running, return_exceptions=True)
@@ -108,7 +108,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="computed.agent")
     parser.add_argument("--data", type=Path, required=True)
     arguments = parser.parse_args()
-    process.run(lambda: serve(arguments.data))
+    daemon.run(lambda: serve(arguments.data))
 
 
 if __name__ == "__main__":

@@ -23,9 +23,9 @@ from computed.agent.readings import Busy, Statistics, busy_ns, chosen, of_parts,
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
 from core.installation import Installation
-from core.metering import Batch, Settings, sign
-from core.node_key import node_key
-from core.service_link import ServiceLink
+from core.rpc.node_key import node_key
+from core.rpc.service_client import ServiceLink
+from core.telemetry.batches import Batch, Settings, sign
 
 log = logging.getLogger("ringstack.compute")
 

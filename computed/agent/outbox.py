@@ -9,8 +9,8 @@ import errno
 import logging
 from pathlib import Path
 
-from core.metering import digest
 from core.real import make_directory, write_durably
+from core.telemetry.batches import digest
 
 log = logging.getLogger("ringstack.compute")
 

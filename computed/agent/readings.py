@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
-from core.metering import DISK, INTERFACE, SERVER, Reading
+from core.telemetry.batches import DISK, INTERFACE, SERVER, Reading
 
 Statistics = Mapping[str, Any]
 

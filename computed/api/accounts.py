@@ -12,13 +12,13 @@ from computed.api.paths import both
 from computed.api.shape import flag, number, truth
 from computed.service import Service
 from computed.times import parsed, precise
-from core import rows
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.shape import Shape, plain_object
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, plain_object
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 API = "os_compute_api:"
 BODY = Shape({"quota_set": plain_object}, ["quota_set"], more=False)

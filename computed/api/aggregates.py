@@ -15,14 +15,14 @@ from computed.service import Service
 from computed.sight import allow_own, is_admin, own_project
 from computed.tables import host as tables
 from computed.times import precise
-from core import rows
 from core.api.action import Action, Actions
 from core.api.call import Call
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
-from core.api.shape import Shape, array, choice, nullable, plain_object, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, array, choice, nullable, plain_object, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 API = "os_compute_api:"
 AGGREGATES, GROUPS = tables.aggregate, tables.server_group

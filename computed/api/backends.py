@@ -14,14 +14,14 @@ from computed.api.shape import flag, truth
 from computed.fault import not_built
 from computed.service import ZONE, Service
 from computed.times import precise
-from core import rows
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.shape import Shape, choice, text
-from core.database import Connection
+from core.api.schema import Shape, choice, text
 from core.errors import NotFound
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 API = "os_compute_api:"
 BINARY = "nova-compute"

@@ -13,14 +13,14 @@ from computed.api.paths import both, links
 from computed.api.shape import INT_MAX, edged_name, flag, one, truth, whole
 from computed.service import Service
 from computed.sight import is_admin
-from core import rows
 from core.api.action import Action, Actions
 from core.api.call import Call
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
-from core.api.shape import Shape, nullable, plain_object, text, wrong
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, nullable, plain_object, text, wrong
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 API = "os_compute_api:"
 TABLE, ACCESS = flavors.TABLE, flavors.ACCESS

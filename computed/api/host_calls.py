@@ -17,12 +17,12 @@ from computed.metadata import Facts
 from computed.port import HostReport, HostWanted, Remembered
 from computed.service import Service
 from computed.tables import server as tables
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 WAIT_S_MAX = 60.0
 LOOK_EVERY_S = 2.0

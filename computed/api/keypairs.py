@@ -15,13 +15,13 @@ from computed.api.shape import one
 from computed.service import Service
 from computed.tables import flavor as tables
 from computed.times import precise
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
-from core.api.shape import Shape, choice, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, choice, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 TABLE = tables.keypair
 SSH = "ssh"

@@ -24,9 +24,9 @@ from computed.sight import allowed
 from core.api.action import Action
 from core.api.call import Answer, Call
 from core.api.fault import bad_request, conflict
-from core.api.shape import Shape, anything, nullable, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, anything, nullable, text
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 API = "os_compute_api:"
 MOVE_S = 900

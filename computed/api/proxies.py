@@ -20,8 +20,8 @@ from core.api.body import decoded
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.shape import Shape, nullable, plain_object, text
-from core.rows import Row
+from core.api.schema import Shape, nullable, plain_object, text
+from core.sql.rows import Row
 
 API = "os_compute_api:"
 UNTIL = (2, 35)

@@ -14,15 +14,15 @@ from computed.fault import absent
 from computed.service import Service
 from computed.sight import about, allowed, row_of, visible
 from computed.times import precise
-from core import rows
 from core.api.call import Call
 from core.api.fault import Fault
 from core.api.route import Route
-from core.api.shape import Shape, choice
-from core.database import Connection
+from core.api.schema import Shape, choice
+from core.cooperative_yield import in_turns
 from core.errors import RingstackError
-from core.rows import Row
-from core.turns import in_turns
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 API = "os_compute_api:"
 ACTIONS = servers.ACTIONS

@@ -20,16 +20,16 @@ from computed.port import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.servers import Doing
 from computed.service import Service
 from computed.sight import about, allowed
-from core import rows
 from core.api.action import Action, Actions
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request, conflict
 from core.api.microversion import Version
 from core.api.route import Route
-from core.api.shape import Check, Shape, choice, nullable, plain_object, text
-from core.database import Connection
+from core.api.schema import Check, Shape, choice, nullable, plain_object, text
 from core.errors import Conflict, NotFound, Refused, RingstackError
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 API = "os_compute_api:"
 IMAGE_S = 3600

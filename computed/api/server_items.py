@@ -12,9 +12,9 @@ from computed.sight import allowed
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.shape import array
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import array
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 API = "os_compute_api:"
 MANY, SINGLE = one("metadata", metadata), one("meta", metadata)

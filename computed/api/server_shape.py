@@ -20,7 +20,7 @@ from computed.api.shape import (
 from computed.fault import not_built
 from core.api.fault import bad_request
 from core.api.microversion import Version
-from core.api.shape import (
+from core.api.schema import (
     Check,
     Shape,
     anything,

@@ -11,10 +11,10 @@ from computed import hosts, servers, states
 from computed.api.paths import bookmark, links
 from computed.service import Service
 from computed.times import instant, precise
-from core import rows
 from core.api.call import Call
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 IN_PROGRESS = frozenset({"ACTIVE", "BUILD", "REBUILD", "RESIZE", "VERIFY_RESIZE", "REVERT_RESIZE"})
 ATTRIBUTE = "OS-EXT-SRV-ATTR:"

@@ -12,7 +12,7 @@ import re
 from typing import Any
 
 from core.api.fault import bad_request
-from core.api.shape import Check, Shape, nullable, plain_object, text, wrong
+from core.api.schema import Check, Shape, nullable, plain_object, text, wrong
 
 UUID = re.compile(r"[0-9a-fA-F]{8}-?([0-9a-fA-F]{4}-?){3}[0-9a-fA-F]{12}")
 TRUE = frozenset(

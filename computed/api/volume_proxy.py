@@ -15,7 +15,7 @@ from computed.sight import own_project
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.shape import Shape, anything, nullable, plain_object, text
+from core.api.schema import Shape, anything, nullable, plain_object, text
 
 API = "os_compute_api:os-volumes"
 UNTIL = (2, 35)

@@ -8,9 +8,9 @@ from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault
 from computed.port import RUNNING, STOPPED
 from computed.service import Service
 from computed.tables import host as tables
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 
 async def build(service: Service, work: Row) -> Finish:

@@ -10,9 +10,9 @@ from computed.jobs.move import bring, settle
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of
 from computed.port import STOPPED
 from computed.service import Service
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 
 async def rescue(service: Service, work: Row) -> Finish:

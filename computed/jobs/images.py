@@ -12,11 +12,11 @@ from computed import servers
 from computed.jobs import parts, quiesce
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended
 from computed.service import Service
-from core import rows
 from core.api.context import RequestContext
-from core.database import Connection
 from core.errors import NotFound, Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 SNAPSHOT_NAME = "server-image-"
 

@@ -17,11 +17,11 @@ from computed import guest, hosts, local_disks, making, servers
 from computed.api.server_shape import DNS_LABEL
 from computed.jobs.server_job import ServerJob, busy
 from computed.service import Service
-from core import rows
 from core.api.context import RequestContext
-from core.database import Connection
 from core.errors import Conflict, NotFound, Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd.port import Subnet
 from networkd.port_api import Binding, Port
 

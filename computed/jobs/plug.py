@@ -11,9 +11,9 @@ from computed.jobs import parts
 from computed.jobs.change import lacks_disk
 from computed.jobs.server_job import Finish, JobHandler, ServerJob
 from computed.service import Service
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 SHELVED = frozenset({states.SHELVED, states.OFFLOADED})
 

@@ -8,9 +8,9 @@ from computed.jobs.move import bring
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of, is_off, is_on
 from computed.port import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.service import Service
-from core import rows
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 BY_POWER = {RUNNING: states.ACTIVE, PAUSED: states.PAUSED, SUSPENDED: states.SUSPENDED}
 

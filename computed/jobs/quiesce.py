@@ -13,7 +13,7 @@ from computed import guest, states
 from computed.jobs.server_job import ServerJob
 from core.api.fault import bad_request
 from core.errors import Refused, RingstackError
-from core.rows import Row
+from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.compute")
 

@@ -13,9 +13,9 @@ from computed.jobs.change import lacks_disk, on_power_failure
 from computed.jobs.move import bring
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended
 from computed.service import Service
-from core.database import Connection
 from core.errors import Refused
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 IMAGED = 50  # the server's `progress` once its volume has begun again, so that no later attempt repeats that
 

@@ -12,11 +12,11 @@ from typing import Any, TypeAlias
 
 from computed import hosts, servers
 from computed.service import Service
-from core import rows
-from core.database import Connection
 from core.errors import Refused, Unavailable
 from core.jobs import worker
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 JobHandler: TypeAlias = worker.JobHandler[Service]
 Finish = worker.Finish

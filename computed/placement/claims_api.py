@@ -14,13 +14,13 @@ from computed.placement.fault import concurrent
 from computed.placement.query import AMOUNT_MAX, groups_of, offers
 from computed.service import Service
 from computed.tables import provider as tables
-from core import rows
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.shape import Shape, anything, integer, nullable, plain_object, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, anything, integer, nullable, plain_object, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 CONSUMER = {
     "project_id": text(1, 255),

@@ -7,7 +7,7 @@ from http import HTTPStatus
 import msgspec
 
 from core.api.fault import JSON, Fault
-from core.http import Response
+from core.http.server import Response
 
 CONCURRENT = "placement.concurrent_update"
 IN_USE = "placement.inventory.inuse"

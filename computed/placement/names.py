@@ -11,12 +11,12 @@ from computed.placement.providers import known_class
 from computed.placement.standard import CLASSES, CUSTOM, TRAITS
 from computed.service import Service
 from computed.tables import provider as tables
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.shape import Shape, text
-from core.database import Connection
+from core.api.schema import Shape, text
+from core.sql import rows
+from core.sql.database import Connection
 
 
 class Names:

@@ -15,13 +15,13 @@ from computed.placement.query import groups_of, json_of, offer_of
 from computed.placement.standard import CLASSES, TRAITS
 from computed.service import Service
 from computed.tables import provider as tables
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.shape import Shape, array, integer, nullable, plain_object, text, wrong
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, array, integer, nullable, plain_object, text, wrong
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 RULE = "placement:resource_providers"
 NUMBER_MAX = 2**31 - 1

@@ -11,12 +11,12 @@ from computed.api.shape import UUID
 from computed.placement.candidates import Group, Offer
 from computed.schedule import Stock
 from computed.tables import provider as tables
-from core import rows
 from core.api.body import decoded
 from core.api.call import Call
 from core.api.fault import bad_request
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 SUFFIX = re.compile(r"(resources|required|member_of|in_tree)([a-zA-Z0-9_-]{0,64})")
 AMOUNT_MAX = 2**31 - 1

@@ -13,7 +13,7 @@ from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request
 from core.api.microversion import Version
 from core.api.route import ANY_VERSION, Handler, Route
-from core.api.shape import Check, Shape
+from core.api.schema import Check, Shape
 
 
 class Action(NamedTuple):

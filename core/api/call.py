@@ -11,9 +11,9 @@ from core.api.context import RequestContext
 from core.api.microversion import Version
 from core.api.query import Query
 from core.api.route import ANY_VERSION, Route
-from core.http import Request
-from core.identity import Identity
-from core.policy import Policy
+from core.auth.identity import Identity
+from core.auth.policy import Policy
+from core.http.server import Request
 
 
 class Answer(NamedTuple):

@@ -1,4 +1,4 @@
-"""A small HTTP client for calls within this cloud: JSON and byte strings, one connection a call. Others are asked by `core.outside`.
+"""A small HTTP client for calls within this cloud: JSON and byte strings, one connection a call. Others are asked by `core.http.external_client`.
 
 It goes only where its maker says (a base address that an operator chose), follows no redirect, and bounds time and
 size. With `https` the certificate must be one that the system trusts, for that name.
@@ -16,8 +16,8 @@ import httptools
 import msgspec
 
 from core.errors import Unavailable, describe
-from core.http_message import header_text
-from core.trace import Asking
+from core.http.message import header_text
+from core.observability.trace import Asking
 
 TIMEOUT_S = 60.0
 CONNECT_TIMEOUT_S = 5.0

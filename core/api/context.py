@@ -13,9 +13,9 @@ from typing import Any
 from core.api.fault import forbidden, unauthorized
 from core.api.microversion import Version
 from core.api.route import ANY_VERSION, OWN, PUBLIC
-from core.identity import Identity
-from core.policy import Policy
-from core.service_identity import SERVICE
+from core.auth.identity import Identity
+from core.auth.policy import Policy
+from core.auth.service_token import SERVICE
 
 NOTHING: Mapping[str, Any] = MappingProxyType({})
 JUDGED_MAX = 1000

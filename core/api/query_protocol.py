@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl
 from xml.sax.saxutils import escape
 
 from core.api.fault import Fault
-from core.http import Request, Response
+from core.http.server import Request, Response
 
 FIELDS_MAX = 2000
 DEPTH_MAX = 8

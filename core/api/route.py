@@ -13,7 +13,7 @@ from urllib.parse import unquote
 
 from core.api.fault import Fault, bad_request
 from core.api.microversion import Version
-from core.api.shape import Check
+from core.api.schema import Check
 
 A = TypeVar("A")
 

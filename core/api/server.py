@@ -1,4 +1,4 @@
-"""The server of the control plane: aiohttp, with the promises of `core.http_listener`.
+"""The server of the control plane: aiohttp, with the promises of `core.http.listener`.
 
 aiohttp parses and frames, keeps connections and speaks WebSockets. Handlers get the `Request` and give the `Response` that they also
 get and give when the console or a stack asks them within the process. Bodies are never decompressed.
@@ -16,7 +16,7 @@ from aiohttp.abc import AbstractStreamWriter
 from aiohttp.http import HttpProcessingError, RawRequestMessage
 
 from core import limits
-from core.http_listener import (
+from core.http.listener import (
     BARREN_BYTES_MAX,
     BODYLESS,
     CONTINUE,
@@ -28,8 +28,8 @@ from core.http_listener import (
     refusal,
     report_failure,
 )
-from core.http_message import Body, Request, Response
-from core.websocket import Joining
+from core.http.message import Body, Request, Response
+from core.http.websocket import Joining
 
 log = logging.getLogger("ringstack.api_server")
 # What strangers send that is no HTTP is answered 400. In the log it would be a traceback each time, with a header's value in it.

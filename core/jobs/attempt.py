@@ -1,7 +1,7 @@
 """One attempt at a job, which does nothing more once another has begun.
 
 Each attempt has a number, and the job's row says which one holds it. Every write transaction of a task that works on a job asks
-first whether it is still its own, without being told to (`core.database.GUARD`). Whoever was frozen, or could not renew its lease, is
+first whether it is still its own, without being told to (`core.sql.database.GUARD`). Whoever was frozen, or could not renew its lease, is
 stopped there, wherever in its work it was. What it overwrites or destroys outside SQL comes after `confirm`, and names what it had seen
 before that and a later attempt has changed: a volume's writer (`volume.port`). What it makes has a name that no other attempt uses.
 """
@@ -13,9 +13,9 @@ from collections.abc import Iterator
 from contextvars import ContextVar
 from typing import NamedTuple
 
-from core.database import GUARD, Connection, Database
 from core.jobs.queue import JobQueue
-from core.rows import Row
+from core.sql.database import GUARD, Connection, Database
+from core.sql.rows import Row
 
 
 class AttemptLost(Exception):

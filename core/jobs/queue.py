@@ -14,11 +14,11 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from core import rows
-from core.admission import has_share
-from core.columns import id_column, number_column, object_column, text_column, time_column
-from core.database import Connection
-from core.rows import Row
+from core.http.admission import has_share
+from core.sql import rows
+from core.sql.columns import id_column, number_column, object_column, text_column, time_column
+from core.sql.database import Connection
+from core.sql.rows import Row
 
 LEASE_US = 20_000_000
 SECOND_US = 1_000_000

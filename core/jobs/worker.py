@@ -16,14 +16,14 @@ from typing import Generic, NamedTuple, Protocol, TypeVar
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection, Database
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
-from core.fair_lock import ASKER
 from core.jobs.attempt import Attempt, AttemptLost, current
 from core.jobs.queue import LEASE_US, SECOND_US, Job, JobQueue
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection, Database
+from core.sql.fair_lock import ASKER
+from core.sql.rows import Row
 
 log = logging.getLogger("ringstack.worker")
 

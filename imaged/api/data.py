@@ -9,7 +9,7 @@ from typing import NamedTuple
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
-from core.rows import Row
+from core.sql.rows import Row
 from imaged import about, limits, quota, states
 from imaged.api.body import kind
 from imaged.content import Contents

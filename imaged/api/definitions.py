@@ -7,8 +7,8 @@ from typing import Any
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request, forbidden
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import metadefs
 from imaged.api.metadefs import checked, object_shown, open_namespace
 from imaged.library import Library

@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 from core.api.call import Answer, Call
 from core.api.fault import bad_request, forbidden
 from core.api.route import Route
-from core.rows import Row
+from core.sql.rows import Row
 from imaged import about, images, listing, registry, states, tasks
 from imaged.api import view
 from imaged.api.body import decoded, json_object, kind

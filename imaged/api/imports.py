@@ -11,14 +11,14 @@ from contextlib import suppress
 from typing import Any
 from urllib.parse import urlsplit
 
-from core import rows
-from core.addresses import check_literal, place
 from core.api.app import uuid_text
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
 from core.errors import NotFound, Refused
-from core.rows import Row
+from core.http.ssrf import check_literal, place
+from core.sql import rows
+from core.sql.rows import Row
 from imaged import about, images, limits, locations, quota, states, tasks, work
 from imaged.api.body import json_object
 from imaged.content import HASH_ALGORITHM, SCHEME

@@ -6,12 +6,12 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Call
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import about, images
 from imaged.api import view
 from imaged.api.body import json_object

@@ -8,12 +8,12 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import urlencode
 
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request, forbidden
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged import listing, metadefs, times
 from imaged.api.body import json_object
 from imaged.library import Library

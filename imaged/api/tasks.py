@@ -6,12 +6,12 @@ import re
 from typing import Any
 from urllib.parse import urlencode
 
-from core import rows
-from core.addresses import check_literal, place
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
 from core.errors import Refused
+from core.http.ssrf import check_literal, place
+from core.sql import rows
 from imaged import about, limits, listing, quota, tasks, work
 from imaged.api import view
 from imaged.api.body import json_object

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.rows import Row
+from core.sql.rows import Row
 from imaged import states, times
 from imaged.library import STORE
 from imaged.protection import PropertyRule, may

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from core.columns import id_column, time_column
+from core.sql.columns import id_column, time_column
 from imaged.tables.metadata import metadata
 
 former = sa.Table("image_former", metadata, id_column(), time_column("deleted_us"))

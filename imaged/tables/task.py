@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from core.columns import NAME_CHARS, id_column, object_column, text_column, time_column
+from core.sql.columns import NAME_CHARS, id_column, object_column, text_column, time_column
 from imaged.tables.metadata import metadata
 
 task = sa.Table(

@@ -12,10 +12,10 @@ from blockd.tables.volume import volume
 from blockd.tables.volume_type import volume_type
 from computed import states
 from computed.tables.server import server
-from core import rows
-from core.database import Connection
-from core.rows import Row
-from core.service_identity import SERVICE
+from core.auth.service_token import SERVICE
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from imaged.states import READABLE
 from imaged.tables.image import image
 from networkd.tables.router import floatingip

@@ -25,7 +25,7 @@ from typing import Any, NamedTuple
 import yaml
 
 from core.errors import Refused
-from core.rows import Row
+from core.sql.rows import Row
 from meterd.accounting.holdings import KINDS
 from meterd.collection.yaml_lines import read
 from meterd.metrics.checks import Path as Place

@@ -9,10 +9,10 @@ from collections.abc import Collection
 import sqlalchemy as sa
 
 from authd.tables import project as identity
-from core import rows
-from core.database import Changes, Connection
 from core.errors import RingstackError
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Changes, Connection
+from core.sql.rows import Row
 from meterd.accounting.holdings import AT_ONCE, KINDS, Holding, held
 from meterd.collection import turn
 from meterd.collection.settings import SettingsFile

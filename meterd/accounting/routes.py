@@ -9,12 +9,12 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Call
 from core.api.fault import forbidden
 from core.api.route import Route
 from core.errors import Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from meterd.accounting import prices
 from meterd.accounting.prices import UNITS, Prices
 from meterd.metrics.arguments import instant

@@ -10,9 +10,9 @@ import re
 from collections.abc import Container, Iterable
 from typing import NamedTuple
 
-from core.addresses import PORTS, Network, check_literal, literal, place
 from core.api.fault import Fault, bad_request
 from core.errors import Refused
+from core.http.ssrf import PORTS, Network, check_literal, literal, place
 from meterd.alarms.fault import not_built
 
 LOGS = frozenset({"log", "test"})

@@ -9,11 +9,11 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.fault import Fault
-from core.database import Connection
-from core.rows import Row
-from core.service_identity import SERVICE
+from core.auth.service_token import SERVICE
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from meterd.alarms.action import shown as shown_action
 from meterd.alarms.definition import ACTIONS, EVENT, MEMBER_HEALTH, UNMEASURED
 from meterd.alarms.event_types import NEVER, why_never

@@ -8,7 +8,7 @@ from typing import Any
 
 from core.api.body import decoded
 from core.api.fault import bad_request
-from core.rows import Row
+from core.sql.rows import Row
 from meterd.alarms import event_types, window
 from meterd.alarms.attribute import (
     Attribute,

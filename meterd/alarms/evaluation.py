@@ -6,7 +6,7 @@ import operator
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from core.rows import Row
+from core.sql.rows import Row
 from meterd.alarms.definition import ALARM, COMPOSITE, OK, UNKNOWN, basic_rules
 
 COMPARISONS: Mapping[str, Callable[[Any, Any], bool]] = {

@@ -15,10 +15,10 @@ from collections.abc import Sequence
 import msgspec
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
 from core.errors import Unavailable
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from meterd.alarms import alarms, window
 from meterd.alarms.alarms import EVERY_US, ITSELF, TABLE, TRANSITION
 from meterd.alarms.definition import UNKNOWN, UNMEASURED

@@ -10,7 +10,7 @@ import json
 from fnmatch import fnmatchcase
 from typing import Any
 
-from core.rows import Row
+from core.sql.rows import Row
 from meterd.alarms.definition import ALARM, typed
 from meterd.alarms.evaluation import COMPARISONS, Decision
 from meterd.alarms.event_types import TRAIT

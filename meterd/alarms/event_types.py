@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from fnmatch import fnmatchcase
 from typing import Any, NamedTuple
 
-from core.rows import Row
+from core.sql.rows import Row
 
 NEVER = "This alarm can never be raised: "
 TRAIT = "traits."

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Changes, Connection, Happening, after_commit, happenings
 from core.jobs.queue import Job, Requester
 from core.jobs.worker import Finish, JobHandler, Worker
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Changes, Connection, Happening, after_commit, happenings
+from core.sql.rows import Row
 from meterd import departure
 from meterd.accounting import holdings
 from meterd.alarms import notice, window

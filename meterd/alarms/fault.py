@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 
 from core.api.fault import JSON, Fault, bad_request
-from core.http import Response
+from core.http.server import Response
 
 
 def refusal(fault: Fault) -> Response:

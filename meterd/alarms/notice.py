@@ -12,14 +12,14 @@ from typing import Any
 
 import msgspec
 
-from core import rows
-from core.addresses import place
-from core.database import Connection, after_commit
 from core.errors import Refused, RingstackError, Unavailable
+from core.http.external_client import Outside
+from core.http.ssrf import place
 from core.jobs.queue import Job, JobQueue, Requester
 from core.jobs.worker import Finish, JobHandler
-from core.outside import Outside
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection, after_commit
+from core.sql.rows import Row
 from meterd.alarms import action, alarms
 from meterd.alarms.definition import EVENT
 from meterd.alarms.evaluation import Decision

@@ -7,10 +7,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.fault import bad_request
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from meterd.alarms.query import Condition, Field
 
 ROWS_MAX = 10_000

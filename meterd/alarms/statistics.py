@@ -11,7 +11,7 @@ from urllib.parse import quote, urlencode
 
 from core.api.body import decoded
 from core.api.fault import Fault, bad_request
-from core.rows import Row
+from core.sql.rows import Row
 from meterd.alarms.alarms import time_text
 from meterd.alarms.definition import (
     BY_METRICS,

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from functools import lru_cache
 from typing import NamedTuple
 
-from core.rows import Row
+from core.sql.rows import Row
 
 DAY_S = 86_400
 EXACT_S = 59  # cron's starts are minutes: a window is open for the whole first one

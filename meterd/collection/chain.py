@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import NamedTuple
 
-from core import metering
 from core.errors import Corrupt
+from core.telemetry import batches
 from meterd.metrics.times import instant_text
 
 
@@ -42,9 +42,9 @@ class Chain:
     def add(self, number: int, taken_us: int, short: str, raw: bytes) -> Iterator[Finding]:
         """Look at the next batch; `short` is the beginning of the digest under which it was kept, in hex."""
         self.count += 1
-        found = metering.digest(raw)
+        found = batches.digest(raw)
         try:
-            batch, key = metering.read(raw)
+            batch, key = batches.read(raw)
         except Corrupt as error:
             yield Finding(number, taken_us, f"altered: {error.message}")
             yield from self._gap(number, taken_us)

@@ -11,12 +11,12 @@ from collections.abc import Sequence
 
 import msgspec
 
-from core import metering
 from core.api.call import Answer, Call
 from core.api.fault import JSON, bad_request, forbidden
 from core.api.route import Route
 from core.errors import Corrupt, Unavailable
-from core.metering import BATCH_BYTES_MAX, Batch, Reading
+from core.telemetry import batches
+from core.telemetry.batches import BATCH_BYTES_MAX, Batch, Reading
 from meterd.collection import servers
 from meterd.collection.register import Measured, Register, Thing
 from meterd.collection.settings import SettingsFile
@@ -58,7 +58,7 @@ class HostCalls:
         """Keep a batch, once or again: each of its values has its place and its instant."""
         host = _host(call)
         try:
-            batch, _ = metering.read(call.raw)
+            batch, _ = batches.read(call.raw)
         except Corrupt as error:
             raise bad_request(f"The batch is refused: {error.message}") from None
         self._check(host, batch)

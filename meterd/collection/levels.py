@@ -18,12 +18,12 @@ from blockd.tables.snapshot import snapshot
 from blockd.tables.volume import volume
 from blockd.tables.volume_type import volume_type
 from computed import servers
-from core import rows
-from core.database import Connection
+from core.auth.service_token import SERVICE
 from core.errors import RingstackError
-from core.metering import SERVER
-from core.rows import Row
-from core.service_identity import SERVICE
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
+from core.telemetry.batches import SERVER
 from imaged.states import READABLE
 from imaged.tables.image import image
 from meterd.collection import turn

@@ -12,10 +12,10 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
-from core.rows import Row
-from core.service_identity import SERVICE
+from core.auth.service_token import SERVICE
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from meterd import tables
 from meterd.collection.meters import UNITS
 from meterd.collection.settings import POLICY, SettingsFile

@@ -11,8 +11,8 @@ from collections import Counter
 
 import sqlalchemy as sa
 
+from core.auth.service_token import SERVICE
 from core.errors import RingstackError
-from core.service_identity import SERVICE
 from meterd.collection.levels import AT_ONCE, caller_thing
 from meterd.collection.meters import API_REQUEST
 from meterd.collection.register import Measured, Register

@@ -9,10 +9,10 @@ import sqlalchemy as sa
 from msgspec.structs import replace
 
 from computed import servers
-from core import rows
-from core.database import Connection
-from core.metering import DISK, INTERFACE, SERVER, Reading
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
+from core.telemetry.batches import DISK, INTERFACE, SERVER, Reading
 from meterd.collection.register import RESOURCES, Thing
 from networkd.port import tap_name
 

@@ -14,10 +14,10 @@ from typing import Any, NamedTuple
 
 import yaml
 
-from core.addresses import Network
 from core.errors import Refused
-from core.metering import Settings as HostSettings
-from core.rows import Row
+from core.http.ssrf import Network
+from core.sql.rows import Row
+from core.telemetry.batches import Settings as HostSettings
 from meterd.collection import yaml_lines
 from meterd.collection.meters import LEVELS, OF_SERVERS, TRAFFIC, UNITS, names_of
 from meterd.metrics import archive_policy

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 import msgspec
 
 from authd.tables import project as identity
-from core import rows
 from core.api.call import Call
 from core.api.fault import bad_request, forbidden
 from core.api.route import Route
-from core.traffic import REPORT_BYTES_MAX, Report, Used
+from core.sql import rows
+from core.telemetry.traffic import REPORT_BYTES_MAX, Report, Used
 from meterd.collection.host_calls import AHEAD_US_MAX, RULE
 from meterd.collection.levels import AT_ONCE, account_thing, bucket_things
 from meterd.collection.meters import OF_ACCOUNTS, OF_BUCKETS

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from core import rows
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from meterd.service import Service
 from meterd.tables.usage import turn
 

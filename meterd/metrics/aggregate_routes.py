@@ -11,7 +11,7 @@ import msgspec
 
 from core.api.call import Call
 from core.api.route import Route
-from core.rows import Row
+from core.sql.rows import Row
 from meterd.metrics import arguments, metrics, reading, resources, selection, stints
 from meterd.metrics.checks import body_of, fields, text, uuid_text
 from meterd.metrics.fault import InputFault, MetricFault

@@ -12,8 +12,8 @@ from core.api.app import App, Authenticate, Dialect
 from core.api.call import Call
 from core.api.fault import Fault
 from core.api.route import Handler, Route, RouteTable
-from core.database import migrate
-from core.http import Request, Response
+from core.http.server import Request, Response
+from core.sql.database import migrate
 from meterd.accounting.routes import Usage
 from meterd.collection.host_calls import HostCalls
 from meterd.collection.traffic import TrafficCalls

@@ -7,8 +7,8 @@ from typing import Any
 
 from core.api.call import Call
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 from meterd.metrics import creator, measures, metrics, resources, room
 from meterd.metrics.arguments import flag
 from meterd.metrics.checks import body_of, fields, identifier, mapping

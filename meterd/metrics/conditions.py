@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from email.utils import format_datetime, parsedate_to_datetime
 
 from core.api.fault import Fault
-from core.http import Request
+from core.http.server import Request
 
 Headers = tuple[tuple[str, str], ...]
 

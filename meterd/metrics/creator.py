@@ -9,8 +9,8 @@ import sqlalchemy as sa
 
 from core.api.call import Call
 from core.api.fault import forbidden
-from core.identity import Identity
-from core.rows import Row
+from core.auth.identity import Identity
+from core.sql.rows import Row
 
 
 def made_by(identity: Identity) -> Row:

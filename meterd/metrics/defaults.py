@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from core import rows
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from meterd.metrics.archive_policy import DEFAULT_METHODS
 from meterd.metrics.attributes import Spec, specs_of
 from meterd.metrics.resource_types import GENERIC

@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from core.api.fault import JSON, Fault
-from core.http import Response
+from core.http.server import Response
 
 EXPLANATIONS = {
     403: "Access was denied to this resource.",

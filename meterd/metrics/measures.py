@@ -7,7 +7,7 @@ import math
 from collections.abc import Mapping
 from typing import Any, NamedTuple
 
-from core.rows import Row
+from core.sql.rows import Row
 from meterd.contract import Incoming
 from meterd.metrics import archive_policy
 from meterd.metrics.checks import Path

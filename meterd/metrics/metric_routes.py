@@ -6,11 +6,11 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Answer, Call
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import creator, measures, metrics, paging, reading, resources, room
 from meterd.metrics.checks import body_of, fields, uuid_text

@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection
 from core.errors import Unavailable
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import archive_policy, creator
 from meterd.metrics.archive_policies import no_such_policy, policy_for, rules_in_order

@@ -9,7 +9,7 @@ from urllib.parse import urlencode
 import sqlalchemy as sa
 
 from core.api.call import Call
-from core.rows import Row
+from core.sql.rows import Row
 from meterd.metrics.fault import MetricFault
 
 LIMIT_MAX = 1000

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from core.api.call import Call
-from core.rows import Row
+from core.sql.rows import Row
 from meterd.metrics import archive_policy, arguments
 from meterd.metrics.fault import MetricFault, wrong_argument
 from meterd.metrics.operations import Reference

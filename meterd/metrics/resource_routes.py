@@ -10,9 +10,9 @@ import sqlalchemy as sa
 
 from core.api.call import Answer, Call
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
-from core.service_identity import SERVICE
+from core.auth.service_token import SERVICE
+from core.sql.database import Connection
+from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import conditions, filter_text, metrics, resources, room
 from meterd.metrics.arguments import flag

@@ -6,11 +6,11 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Answer, Call
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics.attributes import ATTRIBUTES_MAX, Spec, check_name, fill_of, spec_of, specs_of
 from meterd.metrics.checks import body_of, fields, listed, text

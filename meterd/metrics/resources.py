@@ -7,10 +7,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Call
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import attributes, creator, metrics, paging
 from meterd.metrics.attributes import Spec

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from core import rows
 from core.api.call import Call
-from core.database import Connection
+from core.sql import rows
+from core.sql.database import Connection
 from meterd import tables
 from meterd.metrics.fault import MetricFault
 

@@ -7,7 +7,7 @@ it knows no readers, who here change nothing.
 
 from __future__ import annotations
 
-from core.policy import Rule
+from core.auth.policy import Rule
 
 ADMIN = "role:admin"
 SERVICE = "rule:admin_or_service"

@@ -10,8 +10,8 @@ from typing import NamedTuple
 import sqlalchemy as sa
 
 from core.api.call import Call
-from core.database import Connection
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import filter_text, metrics, paging, resources, stints
 from meterd.metrics.creator import creator_of, visible

@@ -7,7 +7,7 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from core.rows import Row
+from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics.reading import Asked
 

@@ -15,8 +15,8 @@ import msgspec
 from core.api.call import Answer, Call
 from core.api.fault import Fault, forbidden
 from core.api.route import PUBLIC, Route
+from core.cooperative_yield import give_way, in_turns
 from core.errors import Refused
-from core.turns import give_way, in_turns
 from meterd.collection.settings import file_in
 from meterd.contract import Incoming
 from meterd.prometheus import arguments, remote_write, series

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.policy import Rule
+from core.auth.policy import Rule
 
 READ = ("label", "labels", "metadata", "query", "series")
 

@@ -13,11 +13,11 @@ from typing import Any, NamedTuple
 import msgspec
 import sqlalchemy as sa
 
-from core import rows
-from core.database import Connection, Database
-from core.rows import Row
-from core.service_identity import SERVICE
-from core.turns import give_way, in_turns
+from core.auth.service_token import SERVICE
+from core.cooperative_yield import give_way, in_turns
+from core.sql import rows
+from core.sql.database import Connection, Database
+from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import metrics
 from meterd.promql.pattern import pattern_of

@@ -9,12 +9,12 @@ from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.app import App, Authenticate, Dialect
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
 from core.api.route import OWN, PUBLIC, Route, RouteTable
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from meterd.alarms.alarms import time_text
 from meterd.alarms.api.discovery import Discovery
 from meterd.alarms.attribute import integer

@@ -9,7 +9,7 @@ import base64
 import math
 from collections.abc import Sequence
 
-from core.rows import Row
+from core.sql.rows import Row
 from meterd.alarms.alarms import time_text
 from meterd.collection.meters import TRAFFIC, names_of
 from meterd.samples.question import Figures

@@ -20,7 +20,7 @@ import msgspec
 
 from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, RingstackError
-from core.metering import digest
+from core.telemetry.batches import digest
 from meterd.contract import SignedBatch
 from proxy.store.concurrent import each
 from proxy.store.port import Store

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from core.columns import (
+from core.jobs.queue import job_table
+from core.sql.columns import (
     NAME_CHARS,
     flag_column,
     id_column,
@@ -14,7 +15,6 @@ from core.columns import (
     text_column,
     time_column,
 )
-from core.jobs.queue import job_table
 from meterd.tables.metadata import metadata
 
 # `actions`: lists of addresses by state. `due_us`: when it is looked at next; null when nobody is to look.

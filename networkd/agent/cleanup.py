@@ -12,11 +12,11 @@ import shutil
 import socket
 from pathlib import Path
 
-from core import command, namespace
 from core.env import Env
 from core.errors import RingstackError
 from core.installation import Installation
 from core.real import RealEnv
+from core.runtime import command, netns
 from networkd.agent import forwarding
 from networkd.agent.dnsmasq import Dnsmasqs
 from networkd.plan import machine
@@ -27,9 +27,9 @@ async def remove_all(env: Env, host: str) -> list[str]:
     """Remove all of a host's; what could not be removed, in words."""
     await Dnsmasqs(env, host).stop_all()
     failed = []
-    for name in reversed(namespace.named(host)):
+    for name in reversed(netns.named(host)):
         try:
-            await namespace.remove(name)
+            await netns.remove(name)
         except RingstackError as error:
             failed.append(error.message)
     for device in machine_links(host):
@@ -59,9 +59,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="networkd.agent.cleanup")
     parser.add_argument("--data", type=Path, required=True)
     arguments = parser.parse_args()
-    failed = asyncio.run(
-        remove_all(RealEnv(), namespace.host_namespace(Installation(arguments.data)))
-    )
+    failed = asyncio.run(remove_all(RealEnv(), netns.host_namespace(Installation(arguments.data))))
     if failed:
         raise SystemExit("\n".join(failed))
 

@@ -8,7 +8,7 @@ import msgspec
 
 from core.api.client import Reply
 from core.errors import NotFound, Unavailable
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
 from networkd.port import HostReport, HostState
 
 WAIT_S = 20

@@ -21,9 +21,9 @@ from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 
-from core import command
 from core.env import Env
 from core.errors import RingstackError, Unavailable
+from core.runtime import command
 from networkd.agent import inside
 from networkd.plan.names import digest
 from networkd.plan.plan import Service

@@ -13,8 +13,8 @@ from typing import Any
 
 import msgspec
 
-from core import command
 from core.errors import Unavailable, failure_reason
+from core.runtime import command
 
 FAMILIES = frozenset({"ip", "inet"})
 SIDES = ("saddr", "daddr")

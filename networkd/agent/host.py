@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import logging
 
-from core import namespace
 from core.env import Env
 from core.errors import RingstackError, Unavailable
+from core.runtime import netns
 from networkd.agent import forwarding
 from networkd.agent.dnsmasq import Dnsmasqs
 from networkd.agent.flows import Flows
@@ -151,14 +151,14 @@ class Host:
         return failed, len(making) + len(wiring)
 
     async def _remove_spaces(self, plan: Plan) -> None:
-        for name in namespace.named(self._host_space):
+        for name in netns.named(self._host_space):
             if name not in plan.spaces:
                 self._kernel.forget(name)
                 for kept in (self._settled, self._seen, self._ruled):
                     kept.pop(name, None)
                 self._flows.forget(name)
                 try:
-                    await namespace.remove(name)
+                    await netns.remove(name)
                 except RingstackError as error:
                     log.warning("%s could not be removed: %s", name, error.message)
 

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TypeVar
 
-from core.namespace import NAMED
+from core.runtime.netns import NAMED
 from networkd.plan.plan import MACHINE
 
 CLONE_NEWNET = 0x40000000

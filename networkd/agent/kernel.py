@@ -19,9 +19,9 @@ from itertools import groupby
 import msgspec
 from pyroute2.netlink.exceptions import NetlinkError
 
-from core import command, namespace
 from core.env import Env
 from core.errors import RingstackError, Unavailable
+from core.runtime import command, netns
 from networkd.agent import announce, doing, inside, netfilter, reading
 from networkd.agent.watch import Changes
 from networkd.plan.difference import TABLES, Seen
@@ -189,7 +189,7 @@ class Kernel:
 
     async def _add_space(self, step: Step) -> list[tuple[Step, str]]:
         try:
-            await namespace.ensure(step.space)
+            await netns.ensure(step.space)
         except RingstackError as error:
             return [(step, error.message)]
         return []

@@ -13,12 +13,12 @@ import resource
 from functools import partial
 from pathlib import Path
 
-from core import process
 from core.installation import Installation
-from core.metrics import Metrics
-from core.namespace import host_namespace
+from core.observability.metrics import Metrics
 from core.real import RealEnv
-from core.service_link import ServiceLink
+from core.rpc.service_client import ServiceLink
+from core.runtime import daemon
+from core.runtime.netns import host_namespace
 from networkd.agent import needs, settings
 from networkd.agent.control import Control
 
@@ -36,10 +36,10 @@ async def serve(data: Path) -> None:
     env = RealEnv()
     stop = asyncio.Event()
     shown: dict[str, float] = {}
-    metrics_port = await process.serve_metrics(Metrics(lambda: shown))
+    metrics_port = await daemon.serve_metrics(Metrics(lambda: shown))
     missing = needs.missing()
-    process.report_ready({"metrics": metrics_port})
-    waiting = asyncio.create_task(process.until_told(stop))
+    daemon.report_ready({"metrics": metrics_port})
+    waiting = asyncio.create_task(daemon.until_told(stop))
     said = ""
     while missing and not stop.is_set():
         if said != (said := "; ".join(missing)):
@@ -68,7 +68,7 @@ async def serve(data: Path) -> None:
     metadata.owner = loop.owner
     works = (loop.follow(), loop.work(), loop.live())
     tasks = [asyncio.create_task(work) for work in works]
-    await process.while_running(waiting, tasks)
+    await daemon.while_running(waiting, tasks)
     for task in tasks:
         task.cancel()
     await metadata.stop()
@@ -80,7 +80,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="networkd.agent")
     parser.add_argument("--data", type=Path, required=True)
     arguments = parser.parse_args()
-    process.run(lambda: serve(arguments.data))
+    daemon.run(lambda: serve(arguments.data))
 
 
 if __name__ == "__main__":

@@ -18,8 +18,8 @@ from typing import NamedTuple
 
 from core.env import Env
 from core.errors import Refused, Unavailable
-from core.http import HttpServer, Request, Response
-from core.service_link import ServiceLink
+from core.http.server import HttpServer, Request, Response
+from core.rpc.service_client import ServiceLink
 from networkd.agent.inside import within
 from networkd.plan.plan import Listener
 

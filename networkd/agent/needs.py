@@ -9,7 +9,7 @@ import os
 import shutil
 from pathlib import Path
 
-from core.command import PATH
+from core.runtime.command import PATH
 
 PROGRAMS = {
     "ip": "iproute2",

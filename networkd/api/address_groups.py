@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from core import rows
 from core.api.call import Call
 from core.api.context import RequestContext
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd import groups
 from networkd.api.resource import (
     NAMED,

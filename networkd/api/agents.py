@@ -7,11 +7,11 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from core import rows
 from core.api.call import Answer, Call
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd import hosts, networks, ports, routers, serving
 from networkd.api.resource import Resource, listed
 from networkd.changing import changing

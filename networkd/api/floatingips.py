@@ -7,11 +7,11 @@ from typing import Any, ClassVar
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.context import RequestContext
-from core.callbacks import Event
-from core.database import Connection, changed, happened
-from core.rows import Row
+from core.sql import rows
+from core.sql.callbacks import Event
+from core.sql.database import Connection, changed, happened
+from core.sql.rows import Row
 from networkd import floating, hosts, networks, ports
 from networkd.api.resource import (
     STANDARD,

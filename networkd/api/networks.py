@@ -7,10 +7,10 @@ from typing import ClassVar
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.context import RequestContext
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd import floating, groups, hosts, networks, ports, subnets
 from networkd.api.resource import NAMED, STANDARD, TAGGED, Conditions, Resource, standard_view
 from networkd.fault import bad, in_use, invalid

@@ -7,11 +7,11 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Call
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd import networks, ports
 from networkd.addresses import number
 from networkd.api.resource import listed

@@ -6,10 +6,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Call
 from core.api.route import Route
-from core.database import Connection
+from core.sql import rows
+from core.sql.database import Connection
 from networkd import quotas
 from networkd.api.resource import PROJECT
 from networkd.fault import NetworkFault, bad, malformed

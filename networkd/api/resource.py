@@ -15,13 +15,13 @@ from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Call
 from core.api.context import RequestContext
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
-from core.turns import in_turns
+from core.cooperative_yield import in_turns
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd import quotas
 from networkd.changing import changing, tell
 from networkd.fault import NetworkFault, absent, bad, malformed

@@ -6,11 +6,11 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any, ClassVar
 
-from core import rows
 from core.api.call import Call
 from core.api.context import RequestContext
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd import groups, quotas, security
 from networkd.api.resource import (
     STANDARD,

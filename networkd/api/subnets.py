@@ -8,10 +8,10 @@ from typing import Any, ClassVar
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.context import RequestContext
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd import networks, ports, routers, serving, subnets
 from networkd.addresses import check_pools, default_gateway, default_pools
 from networkd.api.resource import (

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from core import rows
 from core.api.call import Call
 from core.api.route import Route
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from networkd.api.resource import (
     TAG,
     TAGS_MAX,

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from core.database import Schema
+from core.sql.database import Schema
 from networkd.tables import metadata
 
 HEAD = "0008"

@@ -1,6 +1,6 @@
 """Names of what the agent makes. Pure.
 
-A namespace's name begins with its host's (`core.namespace`), an interface's with its kind; the rest is of the id of what it is for.
+A namespace's name begins with its host's (`core.runtime.netns`), an interface's with its kind; the rest is of the id of what it is for.
 """
 
 from __future__ import annotations

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from core.change_log import change_table
-from core.columns import (
+from core.sql.change_log import change_table
+from core.sql.columns import (
     NAME_CHARS,
     flag_column,
     id_column,

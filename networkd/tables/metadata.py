@@ -6,7 +6,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.columns import (
+from core.sql.columns import (
     NAME_CHARS,
     id_column,
     new_metadata,

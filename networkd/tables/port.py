@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from core.columns import (
+from core.sql.columns import (
     NAME_CHARS,
     flag_column,
     number_column,

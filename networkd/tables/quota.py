@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from core.columns import number_column, text_column
+from core.sql.columns import number_column, text_column
 from networkd.tables.metadata import metadata
 
 quota = sa.Table(

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from core.columns import flag_column, number_column, object_column, reference, text_column
+from core.sql.columns import flag_column, number_column, object_column, reference, text_column
 from networkd.tables.metadata import metadata, one_of_each, standard
 
 security_group = sa.Table(

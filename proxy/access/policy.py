@@ -19,8 +19,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from core.auth.identity_wire import PrincipalName
 from core.errors import Refused
-from core.identity_wire import PrincipalName
 from core.limits import KIB
 from proxy.access import condition
 from proxy.access.actions import BUCKET, NAMED, OBJECT, ROLE, SERVICE, actions_like

@@ -1,6 +1,6 @@
 """Master keys: those of the cluster, in files that every node has, and named ones, which lie wrapped in the store.
 
-`DATA/keys/objects/N` are files as `core.keyring` keeps them: the highest number seals, 0 comes next, all of them open. They go to
+`DATA/keys/objects/N` are files as `core.auth.keyring` keeps them: the highest number seals, 0 comes next, all of them open. They go to
 nodes that join and never to a device. A named key (what S3 calls a KMS key) has versions, too: the last one seals. Without its master key an
 object cannot be read by anybody; so no rotation removes any.
 """
@@ -15,7 +15,7 @@ from typing import NamedTuple, Protocol
 
 import msgspec
 
-from core import keyring
+from core.auth import keyring
 from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, Refused, Unavailable
 from proxy.encryption.chunks import SALT_BYTES

@@ -14,9 +14,9 @@ from collections import defaultdict
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
+from core.ballot import ZERO
 from core.errors import Unavailable
-from core.frame import Frame
-from core.stamp import ZERO
+from core.rpc.frame import Frame
 from objectd import wire
 from proxy.repair.pace import Pace
 from proxy.repair.peers import newest_known, reach, share_generation

@@ -16,7 +16,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import NamedTuple, Protocol
 
 from core.errors import RingstackError, Unavailable
-from core.link import Link
+from core.rpc.link import Link
 from objectd import wire
 from proxy.rebalance.catchup import CatchUp, moving_partitions
 from proxy.rebalance.measure import Movement, movement

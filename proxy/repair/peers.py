@@ -9,11 +9,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 
+from core.ballot import is_had_by_all
 from core.env import Buffer
 from core.errors import Unavailable
-from core.frame import Frame
-from core.link import Link
-from core.stamp import is_had_by_all
+from core.rpc.frame import Frame
+from core.rpc.link import Link
 from objectd import wire
 from proxy.store.cluster import Target
 

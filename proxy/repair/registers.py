@@ -13,9 +13,9 @@ from __future__ import annotations
 
 import asyncio
 
+from core.ballot import ZERO
 from core.errors import Unavailable
-from core.frame import Frame
-from core.stamp import ZERO
+from core.rpc.frame import Frame
 from objectd import wire
 from proxy.repair.pace import Pace
 from proxy.repair.peers import ask, newest_known, reach, share_generation

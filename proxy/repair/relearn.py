@@ -11,9 +11,9 @@ import asyncio
 import logging
 from collections.abc import Iterable, Mapping, Sequence
 
+from core.ballot import clock_of
 from core.errors import RingstackError
 from core.limits import MUTATION_DEADLINE_S
-from core.stamp import clock_of
 from objectd import wire
 from proxy.rebalance.catchup import CatchUp, Member, NotYet, Rows
 from proxy.repair.pace import Pace

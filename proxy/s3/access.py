@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 
-from core.http import Response, header_text
+from core.http.server import Response, header_text
 from proxy.access import acl as lists
 from proxy.access import ownership, policy, public_block
 from proxy.access.acl import Grants

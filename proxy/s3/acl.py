@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from core.http import header_text
+from core.http.server import header_text
 from proxy.access import acl
 from proxy.access.acl import Grant, Grants
 from proxy.access.principal import canonical_id

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.http import Response
+from core.http.server import Response
 from proxy.s3 import checksum
 from proxy.s3.call import Call, http_date, xml_response
 from proxy.s3.errors import invalid_argument

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import TypeVar
 
 from core.errors import RingstackError
-from core.http import header_text
+from core.http.server import header_text
 from proxy import authorisation
 from proxy.access import policy
 from proxy.access.actions import reads

@@ -12,7 +12,7 @@ import re
 from collections.abc import Mapping
 
 from core.errors import Conflict
-from core.http import Response
+from core.http.server import Response
 from proxy.access import acl, ownership
 from proxy.access.principal import canonical_id
 from proxy.s3 import access, expiration, lifecycle, tagging

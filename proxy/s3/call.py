@@ -8,7 +8,7 @@ from email.utils import formatdate
 from functools import lru_cache
 
 from core.env import Env
-from core.http import Body, Headers, Response, header_text
+from core.http.server import Body, Headers, Response, header_text
 from core.limits import MIB
 from proxy.access.principal import canonical_id, project_of
 from proxy.accounts import Accounts, Unknown

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from core import limits
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
-from core.http import Response
+from core.http.server import Response
 from proxy.s3 import checksum, encryption, storage_class, upload
 from proxy.s3.authorise import at_commit, reauthorize
 from proxy.s3.call import Call, xml_response

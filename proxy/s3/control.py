@@ -9,7 +9,7 @@ import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple
 
-from core.http import Response
+from core.http.server import Response
 from proxy.s3 import tagging
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from core.errors import NotFound, PreconditionFailed
-from core.http import Response
+from core.http.server import Response
 from proxy.access.condition import request_tag_conditions
 from proxy.archive import ARCHIVE
 from proxy.directory import Place

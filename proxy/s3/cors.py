@@ -13,7 +13,7 @@ from typing import NamedTuple
 import msgspec
 
 from core.errors import Corrupt
-from core.http import header_text, is_header_name
+from core.http.server import header_text, is_header_name
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.xml import Node, document, element, optional
 

@@ -2,17 +2,17 @@
 
 The rules of the bucket decide. Where it has none, pages of any site may use a signed URL, and nothing else: whoever has the URL could as
 well use it without a browser. Where it has some, a signed URL may still name one origin that its signer means it for
-(`core.s3_signature.FOR_ORIGIN`): the signature covers that. So the console uploads into every bucket, wherever it is found itself.
+(`core.auth.s3_signature.FOR_ORIGIN`): the signature covers that. So the console uploads into every bucket, wherever it is found itself.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from core.api import cross_origin as any_origin
+from core.api import cors as any_origin
+from core.auth.s3_signature import FOR_ORIGIN
 from core.errors import RingstackError
-from core.http import Request, Response
-from core.s3_signature import FOR_ORIGIN
+from core.http.server import Request, Response
 from proxy.directory import Directory
 from proxy.s3 import cors
 from proxy.s3.call import Call, xml_response

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
 from core.errors import RingstackError
-from core.http import Response
+from core.http.server import Response
 from proxy.authorisation import is_own, write_context
 from proxy.s3 import checksum
 from proxy.s3.authorise import Told, at_commit, require

@@ -15,7 +15,7 @@ import json
 from collections.abc import Mapping
 
 from core.errors import PreconditionFailed
-from core.http import Response, header_text
+from core.http.server import Response, header_text
 from proxy.encryption import default
 from proxy.encryption.default import Default
 from proxy.encryption.seal import AES256, CUSTOMER, KMS, Method, name_of, seal_of

@@ -17,7 +17,7 @@ from types import MappingProxyType
 
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
-from core.http import Request, Response
+from core.http.server import Request, Response
 from proxy.directory import Directory, Place
 from proxy.gate import Gate
 from proxy.identity import NOBODY, AccessKey, Identity

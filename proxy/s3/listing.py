@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import NamedTuple
 
-from core.http import Response
+from core.http.server import Response
 from proxy.access.principal import canonical_id
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.errors import invalid_argument

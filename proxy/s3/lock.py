@@ -9,7 +9,7 @@ import re
 from collections.abc import Mapping
 from datetime import UTC, datetime
 
-from core.http import header_text
+from core.http.server import header_text
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.sigv4 import iso_time
 from proxy.s3.xml import Node, document, element

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from core.http import header_text, is_header_name
+from core.http.server import header_text, is_header_name
 from proxy.s3 import storage_class, tagging
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.store.record import STORAGE_CLASS, Draft, ObjectRecord

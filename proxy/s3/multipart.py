@@ -10,7 +10,7 @@ import hashlib
 from collections.abc import AsyncIterator, Collection, Sequence
 
 from core.errors import NotFound, UnknownOutcome
-from core.http import Response
+from core.http.server import Response
 from core.limits import LISTING_LIMIT_MAX
 from proxy.s3 import access, checksum, encryption, metadata, protection, storage_class, upload
 from proxy.s3.call import Call, xml_date, xml_response

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Mapping
 from typing import NamedTuple
 
-from core.http import Response
+from core.http.server import Response
 from proxy.access import ownership
 from proxy.access.principal import canonical_id
 from proxy.s3 import upload

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from core.errors import NotFound
-from core.http import Response
+from core.http.server import Response
 from proxy.access.condition import request_tag_conditions
 from proxy.s3 import access, checksum, encryption, metadata, protection, storage_class, tagging, xml
 from proxy.s3.authorise import allow_told, at_commit, may, reauthorize, require_addressed

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.http import Response
+from core.http.server import Response
 from proxy.s3 import lock
 from proxy.s3.authorise import allow_told, reauthorize
 from proxy.s3.call import Call, xml_response

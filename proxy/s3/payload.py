@@ -14,7 +14,7 @@ import hmac
 from collections.abc import AsyncIterator, Mapping
 
 from core import limits
-from core.http import Body
+from core.http.server import Body
 from proxy.s3 import checksum, chunked
 from proxy.s3.checksum import Algorithm, Hasher
 from proxy.s3.errors import S3Error

@@ -12,7 +12,7 @@ from typing import NamedTuple
 from urllib.parse import urlencode, urlsplit
 
 from core.env import Env
-from core.http import Body, Response
+from core.http.server import Body, Response
 from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.authorisation import write_context
 from proxy.identity import NOBODY, Identity, KeyOf

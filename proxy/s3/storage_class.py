@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 
 from core.errors import Refused
-from core.http import header_text
+from core.http.server import header_text
 from proxy.s3.errors import S3Error
 from proxy.store.record import STORAGE_CLASS
 from ring.policy import Policy

@@ -18,7 +18,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 from urllib.parse import parse_qsl, urlencode
 
-from core.http import header_text
+from core.http.server import header_text
 from proxy.access.ownership import INITIATOR_ATTRIBUTE
 from proxy.access.principal import Principal
 from proxy.s3 import checksum

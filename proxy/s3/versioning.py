@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from core.http import Headers, Response
+from core.http.server import Headers, Response
 from proxy.access.principal import canonical_id
 from proxy.archive import archive_of
 from proxy.s3.call import Call, xml_date, xml_response

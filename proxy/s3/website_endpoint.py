@@ -12,7 +12,7 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from core.errors import NotFound, RingstackError
-from core.http import Request, Response
+from core.http.server import Request, Response
 from proxy.directory import Directory, Place
 from proxy.identity import NOBODY, Identity
 from proxy.s3 import metadata, website

@@ -17,7 +17,7 @@ from typing import NamedTuple
 from core import checksum
 from core.env import Buffer, Env
 from core.errors import Full, RingstackError, Unavailable
-from core.frame import Frame
+from core.rpc.frame import Frame
 from objectd import wire
 from proxy.store.cluster import Cluster, Target
 from proxy.store.coded import CodedReader, reluctance

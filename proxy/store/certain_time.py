@@ -12,7 +12,7 @@ import xxhash
 
 from core.env import Env
 from core.errors import RingstackError
-from core.patience import LASTING_S, SECOND_US, PatientClock
+from core.jump_safe_clock import LASTING_S, SECOND_US, PatientClock
 from proxy.store import names
 from proxy.store.record import ObjectRecord
 from proxy.store.registers import NewRecord, Register, Registers, Stored

@@ -15,11 +15,11 @@ import logging
 from collections.abc import Callable, Iterator, Mapping
 from typing import NamedTuple
 
+from core.ballot import HybridClock
 from core.env import Env
 from core.errors import Corrupt
-from core.link import Link
-from core.stamp import HybridClock
-from core.trust import Trust
+from core.rpc.link import Link
+from core.rpc.mtls import Trust
 from objectd import wire
 from proxy.store.loans import Loans
 from proxy.store.majority import Majority, plain

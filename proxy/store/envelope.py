@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import msgspec
 
+from core.ballot import ZERO, clock_of
 from core.limits import LINEAGE_MAX, LINEAGE_WINDOW_US
-from core.stamp import ZERO, clock_of
 
 
 class Envelope(msgspec.Struct, array_like=True, frozen=True):

@@ -9,7 +9,7 @@ import msgspec
 
 from core import checksum
 from core.errors import Corrupt, Unavailable
-from core.frame import Frame
+from core.rpc.frame import Frame
 from objectd import wire
 from proxy.store.cluster import Cluster, Target
 from proxy.store.slowness import Slowness

@@ -12,9 +12,9 @@ from collections.abc import Iterable
 import msgspec
 
 from core.env import Env, SharedMemory
-from core.frame import Frame
 from core.limits import STRIPE_BYTES
-from core.link import LOST, Link
+from core.rpc.frame import Frame
+from core.rpc.link import LOST, Link
 from objectd import wire
 
 LENT_BYTES_MIN = 128 * 1024  # below this a socket costs less

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from core.frame import Frame
+from core.rpc.frame import Frame
 from objectd import wire
 
 

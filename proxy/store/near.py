@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from typing import TypeVar
 
 from core.checksum import SUM_BYTES, block_bytes_of, block_sums, blocks_around
-from core.frame import Frame
+from core.rpc.frame import Frame
 from objectd import wire
 from proxy.store.cluster import Cluster, Target
 from proxy.store.shared import SharedFiles

@@ -12,9 +12,9 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import NamedTuple
 
+from core.ballot import ZERO, is_had_by_all, is_reached, stage_of
 from core.errors import Moved
-from core.frame import Frame
-from core.stamp import ZERO, is_had_by_all, is_reached, stage_of
+from core.rpc.frame import Frame
 from objectd import wire
 from proxy.store.majority import Majority
 

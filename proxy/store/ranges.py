@@ -15,9 +15,9 @@ from typing import Any, Generic, NamedTuple, Protocol, TypeVar, cast
 
 import msgspec
 
+from core.ballot import stage_of
 from core.errors import Moved, Stale, Unavailable
-from core.frame import Frame
-from core.stamp import stage_of
+from core.rpc.frame import Frame
 from objectd import wire
 from proxy.store import propose
 from proxy.store.cluster import Cluster, Target

@@ -17,8 +17,8 @@ from typing import NamedTuple
 import msgspec
 
 from core import limits
+from core.ballot import ZERO, clock_of
 from core.errors import Full, Moved, Refused, Stale, Unavailable, UnknownOutcome
-from core.stamp import ZERO, clock_of
 from objectd import wire
 from proxy.store import envelope as envelopes
 from proxy.store import propose

@@ -13,7 +13,7 @@ from collections.abc import Callable, Coroutine, Sequence
 from typing import Any
 
 from core.env import Buffer
-from core.frame import Frame
+from core.rpc.frame import Frame
 from objectd import wire
 from proxy.store.cluster import Target
 from proxy.store.majority import Majority

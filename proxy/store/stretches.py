@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from core.frame import Frame
+from core.rpc.frame import Frame
 from objectd import wire
 from proxy.store.cluster import Target
 from proxy.store.record import Extent

@@ -23,7 +23,7 @@ from typing import NamedTuple
 import msgspec
 
 from core.errors import Corrupt, RingstackError, Unavailable
-from core.frame import Frame
+from core.rpc.frame import Frame
 from objectd import wire
 from proxy.repair import peers
 from proxy.repair.pace import Pace

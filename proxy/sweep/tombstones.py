@@ -16,9 +16,9 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from core.ballot import clock_of, had_by_all
 from core.errors import RingstackError, Unavailable
 from core.limits import LINEAGE_WINDOW_US
-from core.stamp import clock_of, had_by_all
 from objectd import wire
 from proxy.repair.pace import Pace
 from proxy.repair.peers import ask, newest_known, reach

@@ -6,7 +6,7 @@ operator (405), as in a Swift cluster without account management.
 
 from __future__ import annotations
 
-from core.http import Response
+from core.http.server import Response
 from proxy.quota import POLICY_SCAN_MAX
 from proxy.store.record import AccountInfo
 from proxy.swift import accept, account_acl, listing, metadata, quota

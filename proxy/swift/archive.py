@@ -13,8 +13,8 @@ import zlib
 from collections.abc import AsyncIterator
 from typing import NamedTuple, Protocol
 
+from core.cooperative_yield import give_way
 from core.errors import Refused
-from core.turns import give_way
 
 BLOCK = 512
 OUT_BYTES_MAX = 256 * 1024  # inflated at once

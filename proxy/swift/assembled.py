@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator
 
 import msgspec
 
-from core.http import Response
+from core.http.server import Response
 from proxy.large import DLO, SLO, LargeObject, Segment, listed_etag, open_large
 from proxy.store.record import Found, ObjectRecord
 from proxy.swift import condition, manifest, ranges

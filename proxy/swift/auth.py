@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from core.errors import Refused
-from core.http import Request, Response
+from core.http.server import Request, Response
 from proxy.access import actions
 from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.access.principal import ACCOUNT_PREFIX

@@ -12,7 +12,7 @@ from urllib.parse import unquote_to_bytes
 
 from core import limits
 from core.errors import NotFound, RingstackError
-from core.http import Response
+from core.http.server import Response
 from proxy.large import SLO
 from proxy.snapshot import Snapshot
 from proxy.store.record import ObjectName

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from core.env import Env
-from core.http import Request
+from core.http.server import Request
 from proxy.accounts import Accounts
 from proxy.authorisation import Answer
 from proxy.identity import Identity

@@ -10,7 +10,7 @@ import re
 from collections.abc import Mapping
 
 from core.errors import Conflict, NotFound, Refused
-from core.http import Response
+from core.http.server import Response
 from proxy.access import container_acl as acl
 from proxy.access.container_acl import READ, WRITE
 from proxy.access.public_block import block_of

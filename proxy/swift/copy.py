@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator
 
 from core import limits
 from core.errors import PreconditionFailed
-from core.http import Response
+from core.http.server import Response
 from proxy.large import DLO, LINK, LINK_ACCOUNT, SLO, LargeObject, open_large
 from proxy.snapshot import Snapshot
 from proxy.store.decision import unchanged

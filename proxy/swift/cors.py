@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from core.errors import NotFound
-from core.http import Response
+from core.http.server import Response
 from proxy.swift.auth import unauthorized
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML

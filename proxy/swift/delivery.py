@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
 
-from core.http import Headers, Response
+from core.http.server import Headers, Response
 from proxy.swift import condition, ranges
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError

@@ -5,7 +5,7 @@ from __future__ import annotations
 import mimetypes
 from collections.abc import Mapping
 
-from core.http import header_text
+from core.http.server import header_text
 from proxy.store.record import Draft
 from proxy.swift import names
 from proxy.swift.errors import SwiftError

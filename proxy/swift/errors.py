@@ -16,7 +16,7 @@ from core.errors import (
     RingstackError,
     Unavailable,
 )
-from core.http import REASONS, Headers, Response
+from core.http.server import REASONS, Headers, Response
 
 HTML = ("Content-Type", "text/html; charset=UTF-8")
 TEXT = ("Content-Type", "text/plain; charset=UTF-8")

@@ -14,7 +14,7 @@ from urllib.parse import quote
 
 from core import limits
 from core.errors import Refused, RingstackError
-from core.http import BodyTruncated, Response
+from core.http.server import BodyTruncated, Response
 from proxy.snapshot import Snapshot
 from proxy.store.record import BodyDigest, Draft, ObjectName
 from proxy.swift import draft, metadata, tempurl

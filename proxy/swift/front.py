@@ -15,7 +15,7 @@ import msgspec
 
 from core.env import Env
 from core.errors import Refused, Unavailable
-from core.http import Request, Response
+from core.http.server import Request, Response
 from proxy.gate import Gate
 from proxy.store.port import Store
 from proxy.swift import (

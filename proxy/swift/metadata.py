@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 from collections.abc import Iterable, Mapping
 
-from core.http import is_header_name
+from core.http.server import is_header_name
 from proxy.swift.errors import SwiftError
 
 META_NAME_BYTES_MAX = 128

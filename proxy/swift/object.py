@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Mapping
 
 from core import limits
 from core.errors import NotFound
-from core.http import Response
+from core.http.server import Response
 from proxy.large import LINK, listed_etag
 from proxy.store.lock import BUCKET as LOCKING
 from proxy.store.port import Check

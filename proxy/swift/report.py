@@ -14,7 +14,7 @@ from xml.sax.saxutils import escape
 import msgspec
 
 from core.errors import RingstackError
-from core.http import Response
+from core.http.server import Response
 from proxy.swift.accept import JSON, PLAIN, report_type
 from proxy.swift.errors import SwiftError, explanation, status_line, status_of
 

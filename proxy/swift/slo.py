@@ -12,7 +12,7 @@ import base64
 from collections.abc import AsyncIterator, Sequence
 
 from core.errors import NotFound, RingstackError
-from core.http import Response
+from core.http.server import Response
 from proxy.large import (
     SLO,
     LargeObject,

@@ -14,7 +14,7 @@ from collections.abc import Awaitable, Callable, Mapping
 
 from core import limits
 from core.errors import NotFound, Refused
-from core.http import Response
+from core.http.server import Response
 from proxy.snapshot import Snapshot
 from proxy.store.record import ListQuery, ObjectName
 from proxy.swift import object as objects

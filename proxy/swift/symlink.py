@@ -11,7 +11,7 @@ from collections.abc import AsyncIterator, Mapping
 from typing import NamedTuple
 
 from core.errors import Conflict, NotFound
-from core.http import Response
+from core.http.server import Response
 from proxy.large import (
     LINK,
     LINK_ACCOUNT,

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 
 from core.errors import NotFound, RingstackError
-from core.http import Response
+from core.http.server import Response
 from proxy.swift import static_web, tempurl
 from proxy.swift.auth import READS, authorise_signed, unauthorized
 from proxy.swift.call import Call, SignedPrefix

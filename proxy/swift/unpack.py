@@ -11,7 +11,7 @@ from typing import Any
 
 from core import limits
 from core.errors import NotFound, Refused, RingstackError
-from core.http import BodyTruncated, Response
+from core.http.server import BodyTruncated, Response
 from proxy.snapshot import Snapshot
 from proxy.store.record import BodyDigest, Draft, ObjectName
 from proxy.swift import archive, draft, metadata

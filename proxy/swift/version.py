@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from core.errors import NotFound
-from core.http import Response
+from core.http.server import Response
 from proxy.access import acl, ownership
 from proxy.archive import DELETED_TYPE, draft_of
 from proxy.snapshot import Snapshot

@@ -9,7 +9,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import sqlite
+from core.sql import sqlite
 
 BUSY_S = 10.0
 CHUNK_ROWS = 64

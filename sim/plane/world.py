@@ -57,7 +57,7 @@ class World:
             self.log.append(line)
 
     async def connect(self, url: str) -> Connection:
-        """`core.database.Connect` of the process that runs."""
+        """`core.sql.database.Connect` of the process that runs."""
         process = NODE.get()
         opened = await Connection(
             path_of(url), lambda commit: self._commit(process, commit), self.rng.random

@@ -6,7 +6,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.api.call import Call
-from core.rows import Row
+from core.sql.rows import Row
 from stackd.functions import attributes_in
 from stackd.kinds.kind import message_in
 from stackd.kinds.server import BASE, Server

@@ -6,12 +6,12 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Call
 from core.api.route import Route
-from core.api.shape import Shape, nullable, plain_object, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, nullable, plain_object, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import configs, deployments
 from stackd.api import hiding
 from stackd.api.finding import own

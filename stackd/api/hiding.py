@@ -12,8 +12,8 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from core.api.call import Call
-from core.database import Connection
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import masking, stacks
 from stackd.environment import is_template
 from stackd.fault import TemplateFault

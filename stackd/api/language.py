@@ -10,9 +10,9 @@ import msgspec
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.shape import plain_object
-from core.columns import NAME_CHARS
-from core.rows import Row
+from core.api.schema import plain_object
+from core.sql.columns import NAME_CHARS
+from core.sql.rows import Row
 from stackd import check_within, constraints, sources, stacks
 from stackd.api.finding import own, whose
 from stackd.api.stacks import BODY_BYTES_MAX, plainly

@@ -8,15 +8,15 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.body import decoded
 from core.api.call import Answer, Call
 from core.api.fault import bad_request
 from core.api.route import PUBLIC, Route
-from core.api.shape import plain_object
-from core.database import Connection
-from core.fair_lock import ASKER
-from core.rows import Row
+from core.api.schema import plain_object
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.fair_lock import ASKER
+from core.sql.rows import Row
 from stackd import going_back, retirement, snapshots, stacks
 from stackd.api import hiding, view
 from stackd.api.finding import found

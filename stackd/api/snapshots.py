@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from core import rows
 from core.api.call import Answer, Call
 from core.api.route import Route
-from core.api.shape import Shape, nullable, text
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import Shape, nullable, text
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import going_back, handover, restoration, snapshots, stacks
 from stackd.api import hiding
 from stackd.api.finding import found

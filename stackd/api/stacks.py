@@ -14,14 +14,14 @@ from urllib.parse import quote
 import msgspec
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Answer, Call
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.shape import Shape, boolean, integer, nullable, text
-from core.database import Connection
+from core.api.schema import Shape, boolean, integer, nullable, text
 from core.errors import Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import (
     constraints,
     exports,

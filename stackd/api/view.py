@@ -9,10 +9,10 @@ from urllib.parse import quote
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Answer, Call
 from core.api.route import Handler
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from stackd import masking, stacks
 from stackd.configs import time_text
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error

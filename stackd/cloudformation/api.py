@@ -13,13 +13,13 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 import sqlalchemy as sa
 
-from core import rows
 from core.api.call import Answer, Call
 from core.api.query_protocol import FORM, SIGNED, XML, QueryFault, answer, invalid, nested
 from core.api.route import OWN, Route
-from core.database import Connection
 from core.errors import Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import exports, preview, stacks
 from stackd.api import hiding
 from stackd.api.view import designed, masked, text_of, told

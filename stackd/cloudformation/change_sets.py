@@ -6,10 +6,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
 from core.api.query_protocol import QueryFault
-from core.database import Connection
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import room
 from stackd.cloudformation.names import id_in
 from stackd.service import Service

@@ -5,14 +5,14 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Awaitable, Callable
 
-from core import ec2_signature
 from core.api.app import Authenticate
 from core.api.query_protocol import FORM, QueryFault, form_of
-from core.ec2_signature import ALGORITHM, Described
+from core.auth import ec2_signature
+from core.auth.ec2_signature import ALGORITHM, Described
+from core.auth.identity import Identity
 from core.env import Env
 from core.errors import Refused
-from core.http import Request
-from core.identity import Identity
+from core.http.server import Request
 from stackd.cloudformation.api import FORM_BYTES_MAX
 
 SignerOf = Callable[[str], Awaitable[tuple[str, Identity] | None]]  # of an access key

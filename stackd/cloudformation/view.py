@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 import sqlalchemy as sa
 
-from core.rows import Row
+from core.sql.rows import Row
 from stackd import stacks
 from stackd.api import view
 from stackd.cloudformation.names import change_set_arn, stack_arn

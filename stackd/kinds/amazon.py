@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from typing import Any, ClassVar
 
-from core import rows
 from core.errors import NotFound
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from stackd import stacks
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN, has_unknown

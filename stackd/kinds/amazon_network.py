@@ -13,9 +13,9 @@ from urllib.parse import quote
 
 import sqlalchemy as sa
 
-from core import rows
 from core.errors import NotFound, Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from stackd import stacks
 from stackd.fault import TemplateFault
 from stackd.kinds import network

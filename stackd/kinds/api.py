@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 from urllib.parse import quote
 
 from core.errors import Conflict, NotFound, Refused
-from core.rows import Row
+from core.sql.rows import Row
 from stackd.kinds.kind import IN_PLACE, Kind, Task
 from stackd.stacks import CHECK
 

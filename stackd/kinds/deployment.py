@@ -10,10 +10,10 @@ import contextlib
 from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
-from core import rows
-from core.database import Connection
 from core.errors import NotFound, Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import configs, deployments, stacks
 from stackd.functions import UNKNOWN
 from stackd.kinds.kind import IN_PLACE, REPLACE, Kind, Property, Task

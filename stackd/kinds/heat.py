@@ -6,9 +6,9 @@ import string
 from collections.abc import Collection, Mapping
 from typing import Any, ClassVar
 
-from core import rows
 from core.errors import NotFound, Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from stackd import configs, deployments, guest_text
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN, has_unknown

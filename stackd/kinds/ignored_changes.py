@@ -11,7 +11,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from core.rows import Row
+from core.sql.rows import Row
 from stackd.functions import has_unknown
 from stackd.kinds.kind import Kind, Task
 

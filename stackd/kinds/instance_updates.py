@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.errors import Conflict, NotFound
-from core.rows import Row
+from core.sql.rows import Row
 from stackd.kinds.amazon_network import outer_network
 from stackd.kinds.kind import Task
 from stackd.kinds.network import BASE as NETWORKS

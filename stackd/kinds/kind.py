@@ -15,9 +15,9 @@ from urllib.parse import quote
 
 import msgspec
 
-from core.database import Connection
 from core.errors import Conflict, NotFound, Refused, Unavailable
-from core.rows import Row
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import rights
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN, has_unknown

@@ -12,9 +12,9 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from core import rows
 from core.errors import NotFound, Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from stackd import constraints, handover, restoration, rights, room, stacks
 from stackd.environment import Environment
 from stackd.expressions import Expressions

@@ -9,10 +9,10 @@ import math
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from core import rows
-from core.database import Connection
 from core.errors import NotFound, Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import handover, restoration, stacks
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN

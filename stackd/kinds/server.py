@@ -14,10 +14,10 @@ from urllib.parse import quote
 import sqlalchemy as sa
 
 from computed import keys
-from core import rows
-from core.database import Connection
 from core.errors import Conflict, NotFound, Refused, Unavailable
-from core.rows import Row
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from stackd import deployments, guest_text
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN

@@ -6,7 +6,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from functools import cache, partial
 from typing import Any, ClassVar
 
-from core.rows import Row
+from core.sql.rows import Row
 from stackd.environment import is_template
 from stackd.fault import TemplateFault
 from stackd.functions import NOTHING, UNKNOWN, attributes_in, has_unknown

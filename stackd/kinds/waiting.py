@@ -13,14 +13,14 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from core import rows
 from core.errors import NotFound, Refused
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from stackd import stacks
 from stackd.kinds.kind import IN_PLACE, REPLACE, Kind, Property, Task
 
 AT = "http://169.254.169.254/signal"
-PREFIX = "rsw1."  # by which logs know what they must not hold (core/secret_text.py)
+PREFIX = "rsw1."  # by which logs know what they must not hold (core/observability/redaction.py)
 SECRET_BYTES = 24
 SUCCESS, FAILURE = "SUCCESS", "FAILURE"
 TRANSPORTS = (

@@ -4,7 +4,14 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from core.columns import NAME_CHARS, id_column, number_column, reference, text_column, time_column
+from core.sql.columns import (
+    NAME_CHARS,
+    id_column,
+    number_column,
+    reference,
+    text_column,
+    time_column,
+)
 from stackd.tables.metadata import metadata
 
 event = sa.Table(

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from core.columns import (
+from core.sql.columns import (
     NAME_CHARS,
     flag_column,
     id_column,

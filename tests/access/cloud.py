@@ -15,12 +15,12 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from core.authenticator import Authenticator
-from core.bearer import seal
+from core.auth.authenticator import Authenticator
+from core.auth.keyring import Keyring
+from core.auth.revocation import RevocationList
+from core.auth.token import seal
 from core.installation import Installation
-from core.keyring import Keyring
 from core.real import RealEnv
-from core.revocation import RevocationList
 from tests.access.things import PLACE, THINGS
 from tests.running_cloud import RunningCloud
 

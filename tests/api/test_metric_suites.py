@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from core import rows
 from core.api.server import ApiServer
+from core.sql import rows
 from meterd import tables
 from tests import installing
 from tests.gnocchi_site import GnocchiSite, gabbi

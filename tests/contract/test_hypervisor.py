@@ -34,9 +34,9 @@ from computed.port import (
     Interface,
     Observed,
 )
-from core import namespace
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from core.real import RealEnv
+from core.runtime import netns
 from tests import installing, nbd_tools
 
 CAPACITY = Capacity(2, 2048, 10, "QEMU", 0, "host-1")
@@ -60,7 +60,7 @@ async def by_libvirt(root: Path) -> AsyncIterator[Hypervisor]:
         guests.install()
     nbd_tools.install("qemu-img")
     name = f"rs-t{uuid.uuid4().hex[:8]}"
-    await namespace.ensure(name)
+    await netns.ensure(name)
     for words in (("tuntap", "add", TAP, "mode", "tap"), ("link", "set", TAP, "up")):
         subprocess.run(["ip", "-n", name, *words], check=True)
     daemon = Libvirtd(root / LIBVIRTD, name)
@@ -76,7 +76,7 @@ async def by_libvirt(root: Path) -> AsyncIterator[Hypervisor]:
             await hypervisor.destroy(server_id)
         hypervisor.close()
         await daemon.stop()
-        await namespace.remove(name)
+        await netns.remove(name)
 
 
 @pytest.fixture(

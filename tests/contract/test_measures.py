@@ -11,9 +11,9 @@ import msgspec
 import pytest
 
 from core.errors import Conflict, NotFound, Refused, Unavailable
-from core.fair_lock import ASKER
 from core.limits import FRAME_BYTES_MAX
-from core.link import Link
+from core.rpc.link import Link
+from core.sql.fair_lock import ASKER
 from meterd import wire
 from meterd.aggregates.aside import GoOn, in_thread
 from meterd.calculations import CALCULATIONS

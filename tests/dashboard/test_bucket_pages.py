@@ -8,7 +8,7 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
-from core.http_message import Request
+from core.http.message import Request
 from dashboard.access import TOKENS
 from dashboard.lifecycle import rule_of
 from dashboard.s3 import element

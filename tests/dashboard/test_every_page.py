@@ -10,7 +10,7 @@ from urllib.parse import quote, urlencode
 
 import pytest
 
-from core.http_message import Request
+from core.http.message import Request
 from dashboard import failures
 from dashboard.buckets import Row
 from dashboard.console import PAGES

@@ -10,7 +10,7 @@ from urllib.request import Request, urlopen
 
 import pytest
 
-from core.s3_signature import FOR_ORIGIN
+from core.auth.s3_signature import FOR_ORIGIN
 from dashboard.buckets import BEGINNING_BYTES, DELETED_AT_ONCE
 from dashboard.visit import sent
 from tests.dashboard.things import fill

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from blockd import snapshots, volumes
-from core.http_message import Request
+from core.http.message import Request
 from dashboard.servers import DETACH_S, detaching
 from dashboard.visit import Visit
 from dashboard.volumes import past_of

@@ -12,7 +12,7 @@ from urllib.request import urlopen
 import pytest
 
 from core.api.client import Client
-from core.http_message import Request, Response
+from core.http.message import Request, Response
 from dashboard.buckets import path_to
 from dashboard.networks import free_range
 from dashboard.page import TEMPLATES

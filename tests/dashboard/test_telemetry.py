@@ -12,10 +12,10 @@ import pytest
 
 from core.api.client import Reply
 from core.api.context import RequestContext
-from core.api.local import LocalApps
-from core.policy import Policy
-from core.service_identity import SERVICE
-from core.traffic import Report
+from core.api.in_process_client import LocalApps
+from core.auth.policy import Policy
+from core.auth.service_token import SERVICE
+from core.telemetry.traffic import Report
 from dashboard.curves import chart_of, path_of, rounded_up
 from tests.console_site import ConsoleSite, Person
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import NamedTuple
 
+from core.ballot import ZERO, stage_of
 from core.checksum import block_sums
-from core.stamp import ZERO, stage_of
 from objectd import record as records
 from objectd import rows, wire
 from objectd.device import Device

@@ -14,8 +14,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
+from core.ballot import make_ballot
 from core.checksum import block_sums
-from core.stamp import make_ballot
 from objectd import compact, wire
 from objectd.device import FULL_RESERVE_BYTES, Device, DeviceIdentity
 from objectd.hints import HintWriter, hint_path

@@ -10,7 +10,7 @@ import msgspec
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from core.stamp import make_ballot
+from core.ballot import make_ballot
 from objectd import rows, wire
 from objectd.listing import Pager, list_page
 from objectd.memindex import MemoryIndex

@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from core.ballot import make_ballot
 from core.checksum import block_sums
 from core.errors import Corrupt
-from core.stamp import make_ballot
 from objectd import record as records
 from objectd import wire
 from objectd.device import Device, DeviceIdentity

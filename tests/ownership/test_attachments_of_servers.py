@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from blockd import attachments
-from core import rows
+from core.sql import rows
 from tests.compute_site import ComputeSite
 
 CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from core.database import Connection
+from core.sql.database import Connection
 from networkd.hosts import look, record
 from networkd.port import HostReport
 from tests.compute_site import ComputeSite

@@ -6,8 +6,8 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
+from core.ballot import ZERO, clock_of, make_ballot, stage_of
 from core.limits import CEILING_AHEAD_US
-from core.stamp import ZERO, clock_of, make_ballot, stage_of
 from objectd import acceptor as acceptors
 from objectd.acceptor import Acceptor
 

@@ -7,7 +7,7 @@ import re
 from hypothesis import given
 from hypothesis import strategies as st
 
-from core.access_rules import WILD, AccessRule, pattern_of, permits
+from core.auth.access_rules import WILD, AccessRule, pattern_of, permits
 
 PIECES = st.sampled_from(["a", "b", "/", "*", "**", "{x}", "ab/", "."])
 

@@ -8,13 +8,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from authd.scope import scope_of
-from core.api import shape
+from core.api import schema
 from core.api.app import decode_body
 from core.api.fault import Fault
 from core.api.query import Query, page_of
 from core.api.route import PUBLIC, Route, RouteTable
-from core.api.shape import Shape
-from core.http import Request
+from core.api.schema import Shape
+from core.http.server import Request
 
 JSON = st.recursive(
     st.one_of(st.none(), st.booleans(), st.integers(), st.floats(allow_nan=False), st.text()),
@@ -102,13 +102,13 @@ def test_pages_join_up_to_the_whole(limit, count):
 
 THING = Shape(
     {
-        "name": shape.NAME,
-        "enabled": shape.boolean,
-        "count": shape.integer(0, 9),
-        "kind": shape.choice("a", "b"),
-        "tags": shape.array(shape.text(1, 3), most=2, unique=True),
-        "more": shape.nullable(shape.plain_object),
-        "url": shape.URL,
+        "name": schema.NAME,
+        "enabled": schema.boolean,
+        "count": schema.integer(0, 9),
+        "kind": schema.choice("a", "b"),
+        "tags": schema.array(schema.text(1, 3), most=2, unique=True),
+        "more": schema.nullable(schema.plain_object),
+        "url": schema.URL,
     },
     ["name"],
     more=False,

@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from core.api.route import Route
-from core.api.shape import Shape
+from core.api.schema import Shape
 from tests.identity_site import ADMIN_PROJECT, IdentitySite
 
 LEAVES = st.one_of(

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from authd import delegation, limit_models, redelegation, tags
 from core.api.fault import Fault
-from core.identity import Identity
+from core.auth.identity import Identity
 
 COUNTS = st.one_of(st.none(), st.integers(0, 6))
 TIMES = st.one_of(st.none(), st.integers(1, 10**6))

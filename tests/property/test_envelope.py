@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from core.ballot import ZERO, clock_of, make_ballot
 from core.limits import LINEAGE_MAX, LINEAGE_WINDOW_US
-from core.stamp import ZERO, clock_of, make_ballot
 from proxy.store.envelope import EMPTY, NIL, Envelope, descend, knows, seal, unseal
 
 steps = st.lists(

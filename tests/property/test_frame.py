@@ -8,11 +8,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from core import frame as framing
 from core import limits
 from core.errors import Corrupt
-from core.frame import Frame
-from core.link import FrameServer, Link, ServerConnection
+from core.rpc import frame as framing
+from core.rpc.frame import Frame
+from core.rpc.link import FrameServer, Link, ServerConnection
 from tests.virtual import World, run
 
 KEY = b"the key of this installation...."

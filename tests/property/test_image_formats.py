@@ -9,10 +9,10 @@ from collections.abc import Callable
 from hypothesis import given
 from hypothesis import strategies as st
 
-from core.addresses import check, check_literal, embedded, place
 from core.api.fault import Fault
 from core.api.query import Query
 from core.errors import Refused
+from core.http.ssrf import check, check_literal, embedded, place
 from imaged import listing
 from imaged.attributes import split
 from imaged.content import data_runs

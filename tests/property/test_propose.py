@@ -5,8 +5,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from core.frame import Frame
-from core.stamp import ZERO, make_ballot
+from core.ballot import ZERO, make_ballot
+from core.rpc.frame import Frame
 from objectd import wire
 from proxy.store import propose
 from proxy.store.majority import plain

@@ -5,9 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from core.access_rules import AccessRule, permits
-from core.identity import Identity
-from core.revocation import KINDS, Revocation, RevocationList, marks_of
+from core.auth.access_rules import AccessRule, permits
+from core.auth.identity import Identity
+from core.auth.revocation import KINDS, Revocation, RevocationList, marks_of
 
 NAME = st.sampled_from(["a", "b", "c"])
 EVENT = st.builds(

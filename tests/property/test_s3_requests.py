@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from core.http import Body, Request
+from core.http.server import Body, Request
 from proxy.s3.front import S3Front
 from proxy.s3.xml import parse
 from tests.model.memory_store import MemoryStore

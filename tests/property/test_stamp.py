@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from core.stamp import (
+from core.ballot import (
     BALLOT_BYTES,
     CLOCK_MAX_US,
     ZERO,

@@ -7,7 +7,7 @@ import asyncio
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from core.http import Body, Request, Response
+from core.http.server import Body, Request, Response
 from core.real import RealEnv
 from proxy.store.record import Draft, ObjectName
 from proxy.swift.front import SwiftFront

@@ -14,9 +14,9 @@ import pytest
 import apid.basic
 from authd.doors import door
 from core.api.fault import Fault
+from core.auth.identity import Identity
 from core.errors import Unavailable
-from core.http import Request
-from core.identity import Identity
+from core.http.server import Request
 from tests.identity_site import IdentitySite
 
 

@@ -16,9 +16,9 @@ import uvloop
 
 from blockd.nbd.server import WAITING_MAX, NbdServer, tls_of
 from core import limits
-from core.admission import PAUSE_S, Admission, origin_of
-from core.http import BodyTruncated, Handler, Request, Response
-from core.http_listener import Listener
+from core.http.admission import PAUSE_S, Admission, origin_of
+from core.http.listener import Listener
+from core.http.server import BodyTruncated, Handler, Request, Response
 from tests.http_servers import each_server, new_server  # noqa: F401 - a fixture
 
 VISIT = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"

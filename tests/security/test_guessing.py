@@ -136,7 +136,7 @@ def test_a_code_counts_once_after_a_restart_too(site: IdentitySite, tmp_path: Pa
 def test_no_other_door_leaves_out_the_second_factor(site: IdentitySite) -> None:
     """Neither Swift's own log-in, nor OAuth 2.0, nor a receipt that forgets what it was given for."""
     from authd.lookups import LookUps
-    from core.identity_wire import LoginCall
+    from core.auth.identity_wire import LoginCall
 
     user = Careful(site)
     project = site.make("project", name="p")["id"]

@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from core import limits
-from core.http import BodyTruncated, Request, Response
+from core.http.server import BodyTruncated, Request, Response
 from tests.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
 
 

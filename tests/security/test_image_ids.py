@@ -10,11 +10,11 @@ import pytest
 import sqlalchemy as sa
 from alembic import command
 
-from core import rows
-from core.database import Database
 from core.errors import NotFound
 from core.image_attributes import ATTRIBUTES, RESERVED_PREFIX, new_image
-from core.migration import config_of, migrate_fully
+from core.sql import rows
+from core.sql.database import Database
+from core.sql.migration import config_of, migrate_fully
 from imaged import attributes, images
 from imaged.image_api import ImageAPI
 from imaged.migrations import SCHEMA

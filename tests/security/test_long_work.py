@@ -19,11 +19,11 @@ from authd import credentials, revocations, trusts
 from authd.tables.revocation import revocation
 from computed import servers, tidying
 from computed.pattern import Pattern
-from core import rows
 from core.api.fault import Fault
-from core.fair_lock import ASKER, FairLock
-from core.revocation import AUDIT, USER
-from core.rows import Row
+from core.auth.revocation import AUDIT, USER
+from core.sql import rows
+from core.sql.fair_lock import ASKER, FairLock
+from core.sql.rows import Row
 from imaged import limits
 from imaged.images import TABLE
 from tests.compute_site import PROJECTS, ComputeSite

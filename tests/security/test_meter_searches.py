@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from core.errors import Unavailable
-from core.fair_lock import ASKER
+from core.sql.fair_lock import ASKER
 from meterd.searches import Searches
 from tests.meter_site import MeterSite
 

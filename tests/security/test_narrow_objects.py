@@ -9,9 +9,9 @@ from functools import partial
 
 import pytest
 
-from core.access_rules import AccessRule, permits
-from core.http import Body, Request
-from core.identity import Identity as Verified
+from core.auth.access_rules import AccessRule, permits
+from core.auth.identity import Identity as Verified
+from core.http.server import Body, Request
 from core.real import RealEnv
 from proxy.identity import caller_of
 from proxy.swift.front import SwiftFront

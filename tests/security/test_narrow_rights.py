@@ -11,10 +11,10 @@ import pytest
 from apid import basic
 from authd.doors import door
 from core.api.fault import Fault
-from core.authenticator import Authenticator
+from core.auth.authenticator import Authenticator
+from core.auth.revocation import RevocationList
 from core.errors import Refused
-from core.http import Request
-from core.revocation import RevocationList
+from core.http.server import Request
 from tests.identity_site import ADMIN_PASSWORD, ADMIN_PROJECT, IdentitySite, Reply
 
 SERVERS = {"service": "compute", "method": "GET", "path": "/v2.1/servers"}

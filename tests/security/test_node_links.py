@@ -14,15 +14,15 @@ import msgspec
 import pytest
 import uvloop
 
-from core import frame as framing
-from core import keyring
+from core.auth import keyring
 from core.errors import Conflict, Refused, Unavailable
-from core.frame import Frame
 from core.installation import Installation
-from core.link import FrameServer, Link, ServerConnection
 from core.real import RealEnv
-from core.roster import Roster, decode_signed, encode_signed
-from core.trust import AUTHORITY, CERTIFICATE, KEY, ROSTER, Trust
+from core.rpc import frame as framing
+from core.rpc.frame import Frame
+from core.rpc.link import FrameServer, Link, ServerConnection
+from core.rpc.membership import Roster, decode_signed, encode_signed
+from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, ROSTER, Trust
 from noded import authority, guest, keeper, wire
 from noded.server import NodeServer
 from noded.shared_keys import SharedKeys
@@ -266,7 +266,7 @@ def test_a_machine_that_joins_is_not_cut_off_by_a_slow_keeper(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its token would be used up and its name taken, without a certificate. Who has one must prove the key sooner."""
-    monkeypatch.setattr("core.link.HANDSHAKE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr("core.rpc.link.HANDSHAKE_TIMEOUT_S", 0.1)
 
     async def work() -> None:
         tls = context(pair, certificate=False)

@@ -15,11 +15,11 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from core import outside
-from core.download import Fetcher
 from core.errors import Refused, Unavailable
-from core.http import HttpServer, Request, Response
-from core.outside import Outside, OutsideClient
+from core.http import external_client
+from core.http.download import Fetcher
+from core.http.external_client import Outside, OutsideClient
+from core.http.server import HttpServer, Request, Response
 from tests.unit.core.test_https import make
 
 OK = b"HTTP/1.1 200 OK\r\n"
@@ -65,8 +65,8 @@ async def fetched(pieces: Iterable[bytes], *, reset: bool = False, late: bool = 
 
 @pytest.fixture
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(outside, "IDLE_TIMEOUT_S", 0.1)
-    monkeypatch.setattr(outside, "CONNECT_TIMEOUT_S", 0.2)
+    monkeypatch.setattr(external_client, "IDLE_TIMEOUT_S", 0.1)
+    monkeypatch.setattr(external_client, "CONNECT_TIMEOUT_S", 0.2)
 
 
 @pytest.mark.parametrize("late", [False, True])
@@ -119,10 +119,10 @@ def test_a_slow_reader_gets_all_that_came_before_tls_ended(tmp_path: Path, chunk
     async def work() -> int:
         async with (
             saying(pieces, tls=theirs) as host,
-            outside._asked("GET", f"https://{host}/", {}, None, ssl=ours) as answer,
+            external_client._asked("GET", f"https://{host}/", {}, None, ssl=ours) as answer,
         ):
             await turns(1000)
-            return sum([len(chunk) async for chunk in outside.chunks_of(answer)])
+            return sum([len(chunk) async for chunk in external_client.chunks_of(answer)])
 
     assert uvloop.run(work()) == 650_000
 

@@ -12,9 +12,9 @@ import pytest
 import sqlalchemy as sa
 
 from core.api.client import Client
-from core.database import Database
-from core.log import AccessLog, JsonFormatter
-from core.secret_text import redacted
+from core.observability.log import AccessLog, JsonFormatter
+from core.observability.redaction import redacted
+from core.sql.database import Database
 from tests.compute_site import ComputeSite
 from tests.virtual import World, run
 

@@ -15,15 +15,15 @@ from computed.daemons import HostDaemons
 from computed.fake import GREETING, FakeHypervisor
 from computed.port import SCREEN, Capacity, Domain
 from core import limits
-from core import service_wire as wire
+from core.auth.service_token import ServiceIdentity
 from core.errors import NotFound
-from core.http_message import Request, Response
+from core.http.message import Request, Response
 from core.installation import Installation
-from core.link import FrameServer
 from core.real import RealEnv
-from core.service_calls import ServiceCalls, caller_of, request_of
-from core.service_identity import ServiceIdentity
-from core.service_link import ServiceLink
+from core.rpc import service_wire as wire
+from core.rpc.link import FrameServer
+from core.rpc.service_client import ServiceLink
+from core.rpc.service_server import ServiceCalls, caller_of, request_of
 from tests.compute_site import ComputeSite
 from tests.identity_site import ADMIN_PROJECT, IdentitySite, reply_of
 from tests.security.test_node_links import Pair, noded

@@ -17,11 +17,11 @@ from pathlib import Path
 import pytest
 import sqlalchemy as sa
 
-from core.access_rules import AccessRule, pattern_of, permits
-from core.fair_lock import ASKER
+from core.auth.access_rules import AccessRule, pattern_of, permits
+from core.cooperative_yield import in_turns
 from core.jobs.queue import Job, JobQueue, Requester, job_table
 from core.real import RealEnv
-from core.turns import in_turns
+from core.sql.fair_lock import ASKER
 from imaged.formats.vmdk import descriptor_problems
 from imaged.worker import SIDE_BY_SIDE
 from proxy.s3.errors import S3Error

@@ -12,7 +12,7 @@ import openstack
 import pytest
 
 from core.installation import Installation
-from core.namespace import host_namespace
+from core.runtime.netns import host_namespace
 from tests.running_cloud import RunningCloud
 from tests.system.test_power_cut import ask, boot, private_key
 from tests.system.test_servers import host_is_up, taps, until

@@ -15,7 +15,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from core.namespace import named
+from core.runtime.netns import named
 from networkd.agent.inside import tool, within
 from networkd.port import (
     Address,

@@ -15,7 +15,7 @@ from cli.check_plane import process
 from cli.node import servers_on
 from cli.openstack import OpenStack
 from cli.openstack import until as appears
-from core import keyring
+from core.auth import keyring
 from core.installation import Installation
 from tests.running_cloud import BIN, RunningCloud
 from tests.system.swift import Swift

@@ -16,7 +16,7 @@ import pytest
 from cli import guests
 from cli.guest import image as guest_image
 from core.installation import Installation
-from core.namespace import host_namespace, named
+from core.runtime.netns import host_namespace, named
 from networkd.agent.dnsmasq import ROOT
 from tests import installing
 from tests.running_cloud import RunningCloud, kill, wait_gone

@@ -20,7 +20,7 @@ from cli import guests
 from cli.demo_server import show_server
 from cli.guest import image as guest_image
 from core.installation import Installation
-from core.namespace import host_namespace, named
+from core.runtime.netns import host_namespace, named
 from tests import installing
 from tests.running_cloud import RunningCloud, kill
 from tests.system.test_volume_device import credentials

@@ -29,11 +29,11 @@ VALUES = {
     "blockd.port.ExportRow",
     "blockd.port.Limits",
     "core.api.call.Call",
-    "core.http.Request",
-    "core.http.Response",
-    "core.http.header_text",  # decodes a header
-    "core.http.is_header_name",  # looks at a text
-    "core.rows.Row",
+    "core.http.server.Request",
+    "core.http.server.Response",
+    "core.http.server.header_text",  # decodes a header
+    "core.http.server.is_header_name",  # looks at a text
+    "core.sql.rows.Row",
     "meterd.metrics.reading.Asked",
     "objectd.index.BAD_ROW",
     "objectd.index.Index",

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from core import rows
 from core.api.body import decoded
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.shape import plain_object
-from core.database import Connection
-from core.rows import Row
+from core.api.schema import plain_object
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
 from meterd.alarms import action, alarms
 from meterd.alarms.api.view import asker, check_rights, limited, told
 from meterd.alarms.definition import STATES, alarm

@@ -9,8 +9,8 @@ import sqlalchemy as sa
 
 from core.api.call import Call
 from core.api.route import Route
-from core.api.shape import plain_object
-from core.rows import Row
+from core.api.schema import plain_object
+from core.sql.rows import Row
 from meterd.alarms import alarms
 from meterd.alarms.api.view import limited, told
 from meterd.alarms.attribute import Attribute, integer, taken, text

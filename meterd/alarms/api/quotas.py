@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from core import rows
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.shape import INTEGER_MAX, plain_object
-from core.rows import Row
+from core.api.schema import INTEGER_MAX, plain_object
+from core.sql import rows
+from core.sql.rows import Row
 from meterd.alarms import alarms
 from meterd.alarms.attribute import Attribute, choice, integer, several, taken, text
 from meterd.service import Service

@@ -14,11 +14,11 @@ from blockd import attachments, volumes
 from computed import servers
 from computed.port import RUNNING
 from computed.tables import provider
-from core import rows
-from core.database import Connection
-from core.http import Request, Response
-from core.service_calls import CALLER
-from core.service_identity import daemon_of
+from core.auth.service_token import daemon_of
+from core.http.server import Request, Response
+from core.rpc.service_server import CALLER
+from core.sql import rows
+from core.sql.database import Connection
 from tests.compute_site import IMAGE, ComputeSite
 from volume.port import BLOCK_STORAGE, IMAGES
 

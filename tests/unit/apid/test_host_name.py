@@ -10,8 +10,8 @@ import sqlalchemy as sa
 
 from apid import host_name
 from computed import hosts
-from core import rows
 from core.errors import Conflict
+from core.sql import rows
 from tests.block_site import BlockSite
 from tests.compute_site import ComputeSite
 

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from apid.stacks import roles_of, token_of
-from core.authenticator import Authenticator
-from core.service_identity import ServiceIdentity
+from core.auth.authenticator import Authenticator
+from core.auth.service_token import ServiceIdentity
 from proxy.identity import caller_of
 from tests.identity_site import IdentitySite
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from core.api.route import Route
-from core.api.shape import Shape
+from core.api.schema import Shape
 from tests.identity_site import ADMIN_PROJECT, IdentitySite
 
 OVER_LONG = "x" * 5000

@@ -13,12 +13,12 @@ from authd import revocations
 from authd.accounts import members, numbers
 from authd.followers import Followers
 from authd.lookups import LookUps
+from core.auth.identity_client import IdentityLink
+from core.auth.identity_wire import PrincipalName
+from core.auth.keyring import Keyring
+from core.auth.revocation import CREDENTIAL, USER
 from core.errors import Refused, Unavailable
-from core.identity_link import IdentityLink
-from core.identity_wire import PrincipalName
-from core.keyring import Keyring
-from core.revocation import CREDENTIAL, USER
-from core.rows import Row
+from core.sql.rows import Row
 from tests.identity_site import ADMIN_PASSWORD, ADMIN_PROJECT, IdentitySite
 
 KEY = b"k" * 32

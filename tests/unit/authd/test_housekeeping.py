@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from authd import housekeeping, revocations
-from core.identity_wire import REVOCATION_KEPT_US
+from core.auth.identity_wire import REVOCATION_KEPT_US
 from tests.identity_site import DEMO_PASSWORD, IdentitySite
 
 

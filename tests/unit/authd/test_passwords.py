@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from authd import settings
-from core.service_identity import MACHINE_ID, ServiceIdentity, on_behalf
+from core.auth.service_token import MACHINE_ID, ServiceIdentity, on_behalf
 from tests.identity_site import ADMIN_PROJECT, IdentitySite, Reply
 
 DAY_S = 86_400

@@ -8,7 +8,7 @@ import json
 import pytest
 
 from blockd import backups, work
-from core import rows
+from core.sql import rows
 from tests.block_site import BlockSite
 
 CHUNK = 4 << 20

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from blockd import snapshots
-from core import rows
+from core.sql import rows
 from tests.block_site import BlockSite
 
 UNMANAGE = {"os-unmanage": None}

@@ -18,10 +18,10 @@ from blockd.port import Limits
 from blockd.spool import Spool
 from blockd.wire import OpenCall, RelayCall
 from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
-from core.failure import error_of, failure_of
-from core.frame import Frame
-from core.link import Link
 from core.real import RealEnv
+from core.rpc.frame import Frame
+from core.rpc.link import Link
+from core.rpc.wire_error import error_of, failure_of
 from tests.unit.blockd.nbd_client import NbdClient
 from volume.memory import MemoryVolumes
 

@@ -11,8 +11,8 @@ import pytest
 from blockd import work
 from blockd.app import worker_of
 from blockd.jobs.snapshots import delete as delete_snapshot
-from core import rows
 from core.errors import NotFound, Unavailable
+from core.sql import rows
 from sim.block_world import CrashObjects
 from tests.block_site import BlockSite
 from volume.keys import MemoryKeys

@@ -13,7 +13,7 @@ import uvloop
 
 from blockd.export import Export
 from blockd.nbd.server import NbdServer, tls_of
-from core.trust import AUTHORITY, CERTIFICATE, KEY, Trust
+from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, Trust
 from tests import nbd_tools
 from tests.nbd_tools import nbdsh, run
 from tests.unit.noded.cluster import add_node, make_keeper

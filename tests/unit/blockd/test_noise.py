@@ -9,7 +9,7 @@ import pytest
 
 from core.api.action import Actions
 from core.api.route import Route
-from core.api.shape import Shape
+from core.api.schema import Shape
 from tests.block_site import BlockSite
 
 REQUESTS = 1500

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from core.http import Request
+from core.http.server import Request
 from tests.block_site import PROJECTS, BlockSite
 from tests.identity_site import reply_of
 

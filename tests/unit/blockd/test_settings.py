@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from blockd import settings
+from core.auth.s3_signature import Account, headers_for, path_of, query_of, signed_url
 from core.errors import Corrupt
-from core.s3_signature import Account, headers_for, path_of, query_of, signed_url
 
 TARGET = (
     b'{"backup_target": {"endpoint": "https://s3.example.org", "bucket": "backups",'

@@ -6,7 +6,7 @@ import pytest
 import sqlalchemy as sa
 
 from blockd import work
-from core import rows
+from core.sql import rows
 from tests.block_site import PROJECTS, BlockSite
 
 

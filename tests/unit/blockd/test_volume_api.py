@@ -11,13 +11,13 @@ import sqlalchemy as sa
 
 from blockd import work
 from blockd.volume_api import VolumeAPI, VolumeRequest
-from core import rows
 from core.api.context import RequestContext
-from core.database import Connection
+from core.auth.policy import Policy
+from core.auth.service_token import on_behalf
 from core.errors import NotFound, Refused, Unavailable
-from core.fair_lock import ASKER
-from core.policy import Policy
-from core.service_identity import on_behalf
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.fair_lock import ASKER
 from tests.block_site import PROJECTS, BlockSite
 
 SERVERS = ("aaaaaaaa-0000-4000-8000-000000000001", "aaaaaaaa-0000-4000-8000-000000000002")

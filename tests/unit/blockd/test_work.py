@@ -12,8 +12,8 @@ import sqlalchemy as sa
 
 from blockd import work
 from blockd.app import worker_of
-from core import rows
 from core.errors import NotFound
+from core.sql import rows
 from tests.block_site import BlockSite
 from volume.port import Disk
 

@@ -14,8 +14,8 @@ import pytest
 from cli import hang
 from cli.supervisor import Daemon, DaemonSpec, thread_states
 from core.installation import Installation
-from core.parent import ALIVE_FD
-from core.process import say_alive
+from core.runtime.daemon import say_alive
+from core.runtime.parent_death import ALIVE_FD
 
 
 @pytest.mark.parametrize(

@@ -9,7 +9,7 @@ from click.testing import CliRunner
 
 from cli.install import install
 from cli.main import main
-from core import keyring
+from core.auth import keyring
 from core.installation import Installation
 from core.real import RealEnv
 

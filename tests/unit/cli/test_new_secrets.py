@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from cli.install import new_secrets
-from core.secret_word import secret_word
+from core.auth.random_secret import secret_word
 
 
 def test_none_is_taken_for_an_option() -> None:

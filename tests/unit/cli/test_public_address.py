@@ -17,8 +17,8 @@ from cli.main import main
 from cli.public_address import keep_own_certificate, public_options, settings_of
 from cli.up import move
 from core.errors import Refused
+from core.http.server_certificate import tls_context
 from core.installation import Installation, doors_of
-from core.server_certificate import tls_context
 
 
 @pytest.fixture

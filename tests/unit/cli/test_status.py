@@ -23,10 +23,10 @@ from cli.main import main
 from cli.supervisor import DaemonSpec, Supervisor
 from cli.up import last_words
 from computed.fakehost import check_rights
-from core import namespace
-from core.daemon_state import STOPPED, DaemonState
 from core.errors import Refused
 from core.installation import Installation
+from core.runtime import netns
+from core.runtime.daemon_state import STOPPED, DaemonState
 from tests.unit.cli.test_install import made
 
 
@@ -225,12 +225,12 @@ def test_a_supervisor_that_is_stopped_while_it_starts_blames_no_daemon(tmp_path:
 def test_down_ends_what_a_killed_supervisor_has_left(tmp_path: Path) -> None:
     """Guests and networks outlive it, and nothing else would ever end them."""
     installation = made(tmp_path / "cloud", "1")
-    host = namespace.host_namespace(installation)
-    asyncio.run(namespace.ensure(host))
+    host = netns.host_namespace(installation)
+    asyncio.run(netns.ensure(host))
     try:
         assert invoke("down", "--data", str(installation.data)).endswith("stopped\n")
-        assert not namespace.named(host)
+        assert not netns.named(host)
     finally:
-        for name in namespace.named(host):
-            asyncio.run(namespace.remove(name))
+        for name in netns.named(host):
+            asyncio.run(netns.remove(name))
     assert invoke("down", "--data", str(installation.data)) == "not running\n"

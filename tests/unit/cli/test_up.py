@@ -16,7 +16,7 @@ from click.testing import CliRunner
 from apid.operate import ring_change
 from cli.main import main
 from cli.up import CONNECTIONS, change, check_unchanged, free_port, move, start
-from core import keyring
+from core.auth import keyring
 from core.errors import Conflict, Refused, Unavailable
 from core.installation import IDENTITY, Installation
 from core.real import RealEnv

@@ -25,11 +25,11 @@ from cli.volume import (
     remember,
     shows,
 )
-from core import keyring
+from core.auth import keyring
 from core.installation import Installation
-from core.link import FrameServer
 from core.real import RealEnv
-from core.service_calls import ServiceCalls
+from core.rpc.link import FrameServer
+from core.rpc.service_server import ServiceCalls
 from tests.block_site import BlockSite
 
 

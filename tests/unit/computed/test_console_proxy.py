@@ -17,8 +17,8 @@ from websockets.asyncio.client import connect
 from computed.console_proxy import JOINED_MAX, ConsoleProxy, file_of
 from computed.fake import GREETING, PROMPT
 from core.api.server import ApiServer
+from core.auth.revocation import GRANT, Revocation, RevocationList
 from core.errors import NotFound
-from core.revocation import GRANT, Revocation, RevocationList
 from tests.compute_site import PROJECTS, ComputeSite
 
 

@@ -16,10 +16,10 @@ from computed import servers
 from computed.agent.loop import Agent, Orders
 from computed.fake import Machine
 from computed.jobs.server_job import ServerJob
-from core import rows
-from core.database import Connection
 from core.errors import Unavailable
-from core.http import Request
+from core.http.server import Request
+from core.sql import rows
+from core.sql.database import Connection
 from tests.compute_site import IMAGE, NETWORK, ComputeSite
 from tests.identity_site import Reply, reply_of
 

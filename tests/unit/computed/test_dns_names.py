@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from computed import servers
-from core import rows
+from core.sql import rows
 from tests.compute_site import IMAGE, NETWORK, ComputeSite
 
 NEUTRON: dict[str, Any] = {"prefix": "/network/v2.0"}

@@ -10,9 +10,9 @@ import sqlalchemy as sa
 
 from computed import servers
 from computed.agent.memory import FILE_BYTES_MAX
-from core import rows
-from core import service_wire as wire
-from core.service_calls import request_of
+from core.rpc import service_wire as wire
+from core.rpc.service_server import request_of
+from core.sql import rows
 from tests.compute_site import ComputeSite
 from tests.identity_site import reply_of
 

@@ -11,7 +11,7 @@ import pytest
 from computed import servers, tables
 from computed.agent.domain_xml import disk_element
 from computed.port import Domain
-from core import rows
+from core.sql import rows
 from tests.compute_site import IMAGE, NETWORK, ComputeSite
 
 USER_DATA = b"#cloud-config\n" + b"# padding\n" * 1000

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 from computed import hosts, told
 from computed.port import RUNNING, STOPPED
 from computed.tables import metadata
-from core import rows
+from core.sql import rows
 from tests.compute_site import ComputeSite
 
 

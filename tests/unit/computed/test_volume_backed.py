@@ -10,8 +10,8 @@ import pytest
 from authd import limits, services
 from computed import servers
 from computed.fake import Machine
-from core import rows
-from core.database import Connection
+from core.sql import rows
+from core.sql.database import Connection
 from tests.compute_site import IMAGE, ComputeSite
 from tests.unit.computed.test_crash import each_step
 

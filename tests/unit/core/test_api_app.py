@@ -10,9 +10,9 @@ import pytest
 from core.api.app import App, Authenticate, Dialect
 from core.api.fault import Fault, unauthorized
 from core.api.route import OWN, Route, RouteTable
-from core.http import Request, Response
-from core.identity import Identity
-from core.policy import Policy
+from core.auth.identity import Identity
+from core.auth.policy import Policy
+from core.http.server import Request, Response
 from core.real import RealEnv
 
 

@@ -9,16 +9,16 @@ from pathlib import Path
 import pytest
 
 from cli.supervisor import lock
-from core import ballast
-from core.ballast import Ballast
+from core import reserved_space
 from core.installation import Installation
 from core.limits import MIB
 from core.real import RealDisk
+from core.reserved_space import Ballast
 from tests.small_disk import fill, free_bytes, small_disk
 
 pytestmark = pytest.mark.slow
 
-DISK_MIB = (ballast.PLENTY_BYTES + 2 * ballast.BYTES) // MIB
+DISK_MIB = (reserved_space.PLENTY_BYTES + 2 * reserved_space.BYTES) // MIB
 
 
 def test_room_is_set_aside_while_there_is_plenty_and_given_back_in_parts(tmp_path: Path) -> None:
@@ -26,7 +26,7 @@ def test_room_is_set_aside_while_there_is_plenty_and_given_back_in_parts(tmp_pat
     with small_disk(tmp_path / "disk", DISK_MIB) as disk:
         made = Ballast(disk)
         made.balance()
-        assert made.size == ballast.BYTES
+        assert made.size == reserved_space.BYTES
         filler = fill(disk)
         left = []
         while made.size:
@@ -38,7 +38,7 @@ def test_room_is_set_aside_while_there_is_plenty_and_given_back_in_parts(tmp_pat
         assert (made.size, free_bytes(disk), made.give()) == (0, 0, False)
         filler.unlink()
         made.balance()
-        assert Ballast(disk).size == made.size == ballast.BYTES
+        assert Ballast(disk).size == made.size == reserved_space.BYTES
 
 
 def test_a_device_can_note_deletions_on_a_disk_without_a_free_byte(tmp_path: Path) -> None:
@@ -47,7 +47,7 @@ def test_a_device_can_note_deletions_on_a_disk_without_a_free_byte(tmp_path: Pat
     async def work(root: Path) -> None:
         disk = RealDisk(root)
         file = disk.open_append("1")
-        assert disk.set_aside() == ballast.BYTES
+        assert disk.set_aside() == reserved_space.BYTES
         fill(root)
         with pytest.raises(OSError, match="space"):
             await file.append_synced([bytes(4 * MIB)])

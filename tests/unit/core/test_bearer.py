@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from core.bearer import (
+from core.auth.identity import Identity
+from core.auth.token import (
     METHODS,
     PREFIX,
     RECEIPT_PREFIX,
@@ -17,7 +18,6 @@ from core.bearer import (
     unseal,
 )
 from core.errors import Refused
-from core.identity import Identity
 
 KEY, OTHER = key_of(b"k" * 32), key_of(b"o" * 32)
 KEYS = {KEY.print: KEY}

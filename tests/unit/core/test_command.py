@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from core import command
 from core.errors import NotFound, Unavailable
+from core.runtime import command
 
 
 async def outcome(*words: str, data: bytes = b"", timeout_s: float = 10.0) -> command.Done:

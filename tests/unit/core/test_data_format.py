@@ -10,11 +10,11 @@ import msgspec
 import pytest
 import xxhash
 
-from core import frame
+from core.checksummed_json import with_sum, without_sum
 from core.data_format import DATA_FORMAT
 from core.errors import Corrupt, Refused
 from core.installation import CONFIG, IDENTITY, Installation
-from core.summed import with_sum, without_sum
+from core.rpc import frame
 from objectd.device import DeviceIdentity
 from objectd.identity import read_identity
 from objectd.main import check_identity
@@ -40,7 +40,7 @@ VERSION_CONSTANTS = (
 STORED_RECORDS = (
     "core.installation:Config",
     "core.installation:Secrets",
-    "core.roster:Roster",
+    "core.rpc.membership:Roster",
     "objectd.state:DeviceState",
     "proxy.store.envelope:Envelope",
     "proxy.store.record:AccountRecord",

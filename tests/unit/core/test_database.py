@@ -10,10 +10,10 @@ import pytest
 import sqlalchemy as sa
 
 from blockd.migrations import SCHEMA
-from core import rows
-from core.clock import Clock
-from core.database import SERVER_US, Changes, Connection, Database, changed, migrate
 from core.errors import Full, Unavailable
+from core.sql import rows
+from core.sql.clock import Clock
+from core.sql.database import SERVER_US, Changes, Connection, Database, changed, migrate
 from sim.block_crash import in_virtual_time
 from sim.env import SimEnv
 from tests.databases import opened

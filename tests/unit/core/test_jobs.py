@@ -11,15 +11,15 @@ import aiosqlite
 import pytest
 import sqlalchemy as sa
 
-from core import rows, sqlite
 from core.api.app import uuid_text
-from core.columns import id_column, text_column
-from core.database import Connection, Database
 from core.errors import Refused, Unavailable
 from core.jobs.attempt import AttemptLost, confirm
 from core.jobs.queue import Job, JobQueue, Requester, job_table
 from core.jobs.worker import HOLD_S, Finish, JobHandler, Worker
-from core.rows import Row
+from core.sql import rows, sqlite
+from core.sql.columns import id_column, text_column
+from core.sql.database import Connection, Database
+from core.sql.rows import Row
 from tests.databases import MovableDatabase, opened
 from tests.identity_site import MovableEnv
 

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from core import keyring
-from core.authenticator import Authenticator
-from core.bearer import seal
+from core.auth import keyring
+from core.auth.authenticator import Authenticator
+from core.auth.identity import Identity
+from core.auth.keyring import Keyring
+from core.auth.revocation import AUDIT, Revocation, RevocationList
+from core.auth.token import seal
 from core.errors import Corrupt, Refused
-from core.identity import Identity
-from core.keyring import Keyring
 from core.real import RealEnv
-from core.revocation import AUDIT, Revocation, RevocationList
 
 ENV = RealEnv()
 

@@ -6,11 +6,12 @@ import asyncio
 
 import pytest
 
-from core import frame as framing
-from core import limits, link
-from core.frame import Frame
-from core.link import LOST, FrameServer, Link, ServerConnection, short_path
+from core import limits
 from core.real import RealEnv
+from core.rpc import frame as framing
+from core.rpc import link
+from core.rpc.frame import Frame
+from core.rpc.link import LOST, FrameServer, Link, ServerConnection, short_path
 from tests.virtual import World, run
 
 KEY = b"the key of this installation...."

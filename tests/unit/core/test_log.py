@@ -8,7 +8,7 @@ import logging
 
 import pytest
 
-from core.log import FLUSH_S, AccessLog, JsonFormatter
+from core.observability.log import FLUSH_S, AccessLog, JsonFormatter
 from tests.virtual import World, run
 
 

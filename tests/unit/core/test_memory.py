@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from core.memory import LOOK_S, give_back_when_quiet
+from core.runtime.malloc_tuning import LOOK_S, give_back_when_quiet
 from tests.virtual import World, run
 
 PAGE_BYTES = 4096

@@ -8,8 +8,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from prometheus_client.parser import text_string_to_metric_families
 
-from core.http import Request
-from core.metrics import BUCKETS_S, CONTENT_TYPE, Metrics
+from core.http.server import Request
+from core.observability.metrics import BUCKETS_S, CONTENT_TYPE, Metrics
 
 
 def scrape(metrics: Metrics, path: str = "/metrics"):

@@ -16,9 +16,9 @@ from alembic.script import ScriptDirectory
 from authd.migrations import SCHEMA as IDENTITY
 from blockd.migrations import SCHEMA as BLOCK
 from computed.migrations import SCHEMA as COMPUTE
-from core.database import Database, Schema, migrate
 from core.errors import Refused
-from core.migration import config_of, draft, migrate_fully
+from core.sql.database import Database, Schema, migrate
+from core.sql.migration import config_of, draft, migrate_fully
 from imaged.migrations import SCHEMA as IMAGE
 from meterd.migrations import SCHEMA as TELEMETRY
 from networkd.migrations import SCHEMA as NETWORK

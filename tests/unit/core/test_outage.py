@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.outage import OutageTracker
+from core.sql.outage import OutageTracker
 
 SECOND_US = 1_000_000
 START_S = 1_000_000

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.patience import LASTING_S, SECOND_US, PatientClock
+from core.jump_safe_clock import LASTING_S, SECOND_US, PatientClock
 
 YEAR_US = 365 * 86_400 * SECOND_US
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from core.identity import Identity
-from core.policy import Policy, Rule
+from core.auth.identity import Identity
+from core.auth.policy import Policy, Rule
 
 SOMEBODY = Identity(
     user_id="u" * 32,

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from core.errors import Conflict, Corrupt, NotFound, Refused
-from core.roster import Member, Roster, Signed, decode_signed, encode_signed, signed_bytes
+from core.rpc.membership import Member, Roster, Signed, decode_signed, encode_signed, signed_bytes
 
 
 def member(number: int) -> Member:

@@ -8,14 +8,14 @@ from pathlib import Path
 
 import pytest
 
-from core import keyring as keys
 from core.api.client import Client, Reply
-from core.authenticator import Authenticator
+from core.auth import keyring as keys
+from core.auth.authenticator import Authenticator
+from core.auth.keyring import Keyring
+from core.auth.revocation import RevocationList
+from core.auth.service_token import PROJECT_ID, ServiceIdentity
 from core.errors import Unavailable
-from core.http import HttpServer, Request, Response
-from core.keyring import Keyring
-from core.revocation import RevocationList
-from core.service_identity import PROJECT_ID, ServiceIdentity
+from core.http.server import HttpServer, Request, Response
 from tests.identity_site import MovableEnv
 
 

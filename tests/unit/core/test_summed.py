@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from core.checksummed_json import with_sum, without_sum
 from core.errors import Corrupt
-from core.summed import with_sum, without_sum
 
 TOLD = b'{"name":"a","numbers":[1,2,3]}'
 

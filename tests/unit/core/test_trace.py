@@ -8,14 +8,14 @@ from typing import Any
 
 import pytest
 
-from core.feed import Feed
-from core.frame import Frame
-from core.http_message import Request, Response
-from core.link import FrameServer, Link, ServerConnection
-from core.log import AccessLog
-from core.metrics import Metrics
-from core.request_recorder import SLOW_S, RequestRecorder
-from core.trace import TRACE
+from core.http.message import Request, Response
+from core.http.request_recorder import SLOW_S, RequestRecorder
+from core.notifier import Feed
+from core.observability.log import AccessLog
+from core.observability.metrics import Metrics
+from core.observability.trace import TRACE
+from core.rpc.frame import Frame
+from core.rpc.link import FrameServer, Link, ServerConnection
 from tests.virtual import World, run
 
 KEY = b"the key of this installation...."

@@ -10,10 +10,10 @@ import uvloop
 import websockets
 from websockets.asyncio.client import connect
 
-from core import websocket
 from core.api.server import ApiServer
-from core.http import Request, Response
-from core.websocket import Joining, WebSocket
+from core.http import websocket
+from core.http.server import Request, Response
+from core.http.websocket import Joining, WebSocket
 
 
 def on_server(talk: Callable[[WebSocket], Awaitable[None]], work: Callable[[str], Awaitable[None]]):

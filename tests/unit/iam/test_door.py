@@ -7,11 +7,11 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from core.api.client import Reply
+from core.auth.service_token import daemon_of
 from core.errors import Unavailable
-from core.http import Request
-from core.service_calls import CALLER, request_of
-from core.service_identity import daemon_of
-from core.service_wire import CallHead
+from core.http.server import Request
+from core.rpc.service_server import CALLER, request_of
+from core.rpc.service_wire import CallHead
 from proxy.relay import ORIGIN, Origin, Relay, service_of
 from tests.iam_site import HOST, IamSite
 

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from core.http import Request
-from core.http_message import Body, BodyTruncated
+from core.http.message import Body, BodyTruncated
+from core.http.server import Request
 from imaged import images
 from imaged.work import JOBS
 from tests.image_site import MIB, OCTETS, ImageSite

@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from core import rows
-from core.database import Connection
+from core.auth.service_token import SERVICE
 from core.errors import Conflict, NotFound, Refused
-from core.service_identity import SERVICE
+from core.sql import rows
+from core.sql.database import Connection
 from imaged import images, work
 from imaged.image_api import ImageAPI, Location
 from imaged.work import JOBS

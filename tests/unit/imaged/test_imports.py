@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from core.download import Download
-from core.rows import Row
+from core.http.download import Download
+from core.sql.rows import Row
 from imaged import images
 from imaged.importing import telling
 from tests import disk_images as made

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from core.api.context import RequestContext
-from core.service_identity import on_behalf
+from core.auth.service_token import on_behalf
 from tests.alarm_definitions import METRIC, on_event, on_metrics, threshold
 from tests.compute_site import PROJECTS
 from tests.meter_site import MeterSite

@@ -8,8 +8,8 @@ from collections.abc import Callable
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from core import metering
-from core.metering import Batch, Reading
+from core.telemetry import batches as metering
+from core.telemetry.batches import Batch, Reading
 from meterd.collection.chain import Chain
 from meterd.contract import SignedBatch
 from meterd.store.batches import JOINED_MIN, Label, RingBatches

@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from core import metering
 from core.errors import Unavailable
-from core.metering import Batch, Reading
+from core.telemetry import batches
+from core.telemetry.batches import Batch, Reading
 from meterd.collection.levels import Levels
 from meterd.collection.settings import FILE
 from tests.compute_site import PROJECTS
@@ -110,7 +110,7 @@ def test_late_and_repeated_batches_change_nothing_twice(site: MeterSite, server:
 def tell(site: MeterSite, host: str, batch: Batch) -> int:
     """The status of the answer to a batch."""
     link = site.meters_of(host)._api._link  # type: ignore[attr-defined]
-    reply = site.run(link.call("POST", f"/metric/host/{host}", metering.sign(batch, KEY)))
+    reply = site.run(link.call("POST", f"/metric/host/{host}", batches.sign(batch, KEY)))
     return int(reply.status)
 
 

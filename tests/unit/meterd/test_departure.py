@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from authd import domains, projects
-from core import rows
+from core.sql import rows
 from meterd import tables
 from meterd.alarms.evaluator import Evaluator
 from tests.alarm_definitions import on_event, on_metrics

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from core import rows
 from core.errors import Unavailable
+from core.sql import rows
 from meterd.alarms import alarms, evaluator
 from meterd.alarms.evaluator import Evaluator
 from tests.alarm_definitions import METRIC, on_event, on_metrics, threshold

@@ -12,8 +12,8 @@ import pytest
 import sqlalchemy as sa
 
 from computed.servers import JOBS
-from core import rows
-from core.database import Changes, Connection, happened
+from core.sql import rows
+from core.sql.database import Changes, Connection, happened
 from meterd.accounting import holdings
 from meterd.alarms import events, notice
 from meterd.alarms.evaluator import Evaluator

@@ -12,9 +12,9 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from computed.agent.meters import Meters, measure_for_ever, next_look_us
 from computed.agent.outbox import BATCHES_MAX, Outbox
 from computed.agent.readings import Busy, cpu_util, of_parts, of_server
-from core import metering
 from core.errors import Corrupt
-from core.metering import Batch, Reading
+from core.telemetry import batches
+from core.telemetry.batches import Batch, Reading
 
 KEY = Ed25519PrivateKey.from_private_bytes(b"k" * 32)
 MINUTE_US = 60_000_000
@@ -89,7 +89,7 @@ def test_a_host_looks_once_in_every_interval_at_a_place_of_its_own() -> None:
 
 def signed(outbox: Outbox) -> bytes:
     """The next batch of a host."""
-    return metering.sign(Batch("h", outbox.number + 1, 1, outbox.digest), KEY)
+    return batches.sign(Batch("h", outbox.number + 1, 1, outbox.digest), KEY)
 
 
 def test_what_waits_is_there_after_a_new_start(tmp_path: Path) -> None:
@@ -161,13 +161,13 @@ def test_what_keeps_a_host_from_measuring_does_not_end_its_agent(
 
 def test_a_batch_is_what_its_node_has_signed() -> None:
     batch = Batch("h", 1, 2, b"", (Reading("s", "server", "", {"cpu": 1.5}),))
-    raw = metering.sign(batch, KEY)
-    assert metering.read(raw) == (batch, KEY.public_key().public_bytes_raw())
+    raw = batches.sign(batch, KEY)
+    assert batches.read(raw) == (batch, KEY.public_key().public_bytes_raw())
 
 
 @pytest.mark.parametrize("at", range(0, 150, 7))
 def test_one_flipped_bit_is_found(at: int) -> None:
-    raw = bytearray(metering.sign(Batch("h", 1, 2, b""), KEY))
+    raw = bytearray(batches.sign(Batch("h", 1, 2, b""), KEY))
     raw[at % len(raw)] ^= 1
     with pytest.raises(Corrupt):
-        metering.read(bytes(raw))
+        batches.read(bytes(raw))

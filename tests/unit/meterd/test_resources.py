@@ -6,7 +6,7 @@ import subprocess
 import sys
 from typing import Any
 
-from core import rows
+from core.sql import rows
 from meterd import tables
 from meterd.metrics import room
 from tests.gnocchi_site import GnocchiSite

@@ -13,7 +13,7 @@ import msgspec
 import pytest
 import sqlalchemy as sa
 
-from core import rows
+from core.sql import rows
 from meterd.prometheus import remote_write, series
 from meterd.prometheus.scrape import Measured, Scrape
 from meterd.prometheus.series import Sight

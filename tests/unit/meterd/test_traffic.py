@@ -12,8 +12,8 @@ import pytest
 
 from core.api.client import Reply
 from core.errors import Unavailable
-from core.http_message import Request, Response
-from core.traffic import BUCKETS_MAX, Report
+from core.http.message import Request, Response
+from core.telemetry.traffic import BUCKETS_MAX, Report
 from dashboard.measurements import bucket_expression, volume_expression
 from meterd.alarms.evaluator import Evaluator
 from meterd.collection.levels import IS_BUCKET, Levels

@@ -9,7 +9,7 @@ from urllib.parse import quote
 import pytest
 
 from core.errors import Refused
-from core.rows import Row
+from core.sql.rows import Row
 from meterd.accounting.prices import FILE, charges, prices_of
 from tests.compute_site import PROJECTS
 from tests.meter_site import MeterSite

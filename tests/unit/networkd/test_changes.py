@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from core import change_log
-from core.database import Database
+from core.sql import change_log
+from core.sql.database import Database
 from networkd import hosts
 from networkd.hosts import Look
 from networkd.service import Service

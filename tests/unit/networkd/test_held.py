@@ -9,8 +9,8 @@ from pathlib import Path
 import msgspec
 import sqlalchemy as sa
 
-from core import rows
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from networkd.agent.memory import Memory
 from networkd.plan.ground import Ground
 from networkd.plan.state import plan

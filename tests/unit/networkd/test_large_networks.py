@@ -11,7 +11,7 @@ from collections.abc import Callable
 import pytest
 import sqlalchemy as sa
 
-from core import rows
+from core.sql import rows
 from networkd import ports
 from networkd.addresses import Choice, Space
 from networkd.allocation import free_in

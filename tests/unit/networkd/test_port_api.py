@@ -8,9 +8,9 @@ from typing import Any
 import pytest
 
 from core.api.context import RequestContext
-from core.callbacks import Event
-from core.database import Connection
 from core.errors import Conflict, NotFound, Refused
+from core.sql.callbacks import Event
+from core.sql.database import Connection
 from networkd.port_api import Binding, PortAPI
 from tests.network_ports import ON_NODE1, created, do
 from tests.network_site import PROJECTS, NetworkSite

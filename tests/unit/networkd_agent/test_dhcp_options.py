@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from core.command import PATH
+from core.runtime.command import PATH
 from networkd import dhcp_options
 
 DNSMASQ = shutil.which("dnsmasq", path=PATH)

@@ -7,9 +7,9 @@ import resource
 
 import pytest
 
-from core import process
 from core.errors import Unavailable
 from core.real import RealEnv
+from core.runtime import daemon
 from networkd.agent.host import Host
 from networkd.agent.kernel import Loaded
 from networkd.plan.plan import MACHINE
@@ -41,7 +41,7 @@ def test_a_daemon_ends_with_its_work() -> None:
     async def serve() -> None:
         told = asyncio.create_task(asyncio.sleep(3600))
         works = [asyncio.create_task(one) for one in (asyncio.sleep(3600), fails())]
-        await process.while_running(told, works)
+        await daemon.while_running(told, works)
 
     with pytest.raises(Unavailable):
         asyncio.run(serve())

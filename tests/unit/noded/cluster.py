@@ -10,7 +10,7 @@ from cli.install import install
 from cli.node import store_welcome
 from core.data_format import DATA_FORMAT
 from core.installation import Config, Installation
-from core.roster import Member
+from core.rpc.membership import Member
 from noded import authority, keeper, token, wire
 
 NOW_US = 1_000_000_000

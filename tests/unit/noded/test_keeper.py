@@ -12,10 +12,10 @@ import pytest
 
 from core.errors import Conflict, Corrupt, Refused
 from core.installation import Installation
-from core.node_key import node_key
 from core.real import RealEnv
-from core.roster import Member, decode_signed, encode_signed
-from core.trust import AUTHORITY_KEY, KEY, ROSTER, Trust
+from core.rpc.membership import Member, decode_signed, encode_signed
+from core.rpc.mtls import AUTHORITY_KEY, KEY, ROSTER, Trust
+from core.rpc.node_key import node_key
 from noded import authority, keeper, keepsake, wire
 from noded.conductor import RingFiles
 from noded.keeper import TOKEN_S

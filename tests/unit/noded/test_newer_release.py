@@ -15,8 +15,8 @@ import xxhash
 from blockd import manifest
 from core.errors import Corrupt
 from core.installation import Config, Secrets
-from core.roster import Member, Roster, Signed, decode_signed, encode_signed
-from core.trust import AUTHORITY_KEY, ROSTER
+from core.rpc.membership import Member, Roster, Signed, decode_signed, encode_signed
+from core.rpc.mtls import AUTHORITY_KEY, ROSTER
 from noded import authority, keeper, wire
 from ring.build import build
 from ring.draft import decode_draft, encode_draft

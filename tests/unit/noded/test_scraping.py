@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 
-from core.daemon_state import DaemonState
 from core.errors import Unavailable
-from core.http import Request
-from core.metrics import Metrics
+from core.http.server import Request
+from core.observability.metrics import Metrics
+from core.runtime.daemon_state import DaemonState
 from noded.scraping import scraped
 
 

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from core import keyring
+from core.auth import keyring
 from core.errors import Corrupt
 from core.installation import Installation
 from core.real import RealEnv

@@ -7,10 +7,10 @@ from typing import Any
 
 import msgspec
 
+from core.ballot import make_ballot
 from core.checksum import block_sums
-from core.frame import Frame
-from core.link import Link
-from core.stamp import make_ballot
+from core.rpc.frame import Frame
+from core.rpc.link import Link
 from objectd import wire
 from objectd.device import Device, DeviceIdentity
 from objectd.index import Index

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from core.stamp import make_ballot
+from core.ballot import make_ballot
 from objectd import wire
 from objectd.device import Device, DeviceIdentity
 from objectd.memindex import MemoryIndex

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import xxhash
 
-from core import frame as framing
 from core.data_format import DATA_FORMAT
-from core.frame import Frame
-from core.link import LOST
+from core.rpc import frame as framing
+from core.rpc.frame import Frame
+from core.rpc.link import LOST
 from objectd import record as records
 from objectd import rows, wire
 from objectd.record import Place

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
+from core.ballot import had_by_all
 from core.limits import MIB
-from core.stamp import had_by_all
 from objectd import compact, wire
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.objectd.test_server import on_node

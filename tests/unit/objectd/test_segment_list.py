@@ -7,8 +7,8 @@ from itertools import product
 
 import pytest
 
+from core.checksummed_json import with_sum
 from core.errors import Corrupt
-from core.summed import with_sum
 from objectd import compact, wire
 from objectd import record as records
 from objectd.device import Device

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from core.stamp import clock_of
+from core.ballot import clock_of
 from objectd import rows, wire
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.virtual import World, run

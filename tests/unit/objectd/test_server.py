@@ -12,10 +12,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from core.ballot import ZERO, stage_of
 from core.checksum import sums_match
-from core.frame import Frame
 from core.limits import SUM_BLOCK_BYTES
-from core.stamp import ZERO, stage_of
+from core.rpc.frame import Frame
 from objectd import rows, wire
 from objectd.device import FULL_RESERVE_BYTES
 from objectd.listing import SKIPS_MAX

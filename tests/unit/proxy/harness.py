@@ -12,7 +12,7 @@ import time
 from typing import NamedTuple
 from urllib.parse import parse_qsl
 
-from core.http import Body, Request
+from core.http.server import Body, Request
 from core.real import RealEnv
 from proxy.archiving import ArchivingStore
 from proxy.identity import AccessKey, Holder

@@ -9,8 +9,8 @@ from urllib.parse import parse_qsl
 
 import pytest
 
-from core.http import Request
-from core.identity import Identity as Verified
+from core.auth.identity import Identity as Verified
+from core.http.server import Request
 from core.real import RealEnv
 from proxy.access.principal import canonical_id
 from proxy.archiving import ArchivingStore

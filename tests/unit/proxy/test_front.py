@@ -10,9 +10,9 @@ from email.utils import formatdate
 import pytest
 
 from core.errors import Bug, Corrupt
-from core.http import Request, Response
-from core.log import AccessLog
-from core.metrics import Metrics
+from core.http.server import Request, Response
+from core.observability.log import AccessLog
+from core.observability.metrics import Metrics
 from core.real import RealEnv
 from proxy.front import Front, is_swift
 from proxy.gate import Login

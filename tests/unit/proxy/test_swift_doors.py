@@ -7,8 +7,8 @@ import json
 
 import pytest
 
-from core.http import Request
-from core.identity import Identity as Verified
+from core.auth.identity import Identity as Verified
+from core.http.server import Request
 from proxy.identity import Identity
 from proxy.large import DLO
 from proxy.store.record import Draft, ObjectName

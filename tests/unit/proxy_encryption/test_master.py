@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from core import keyring
+from core.auth import keyring
 from core.errors import Corrupt, PreconditionFailed, Refused, Unavailable
 from core.real import RealEnv
 from proxy.encryption.master import (

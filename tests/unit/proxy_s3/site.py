@@ -10,7 +10,7 @@ from typing import Any, NamedTuple
 import boto3
 from botocore.config import Config
 
-from core.http import HttpServer
+from core.http.server import HttpServer
 from core.limits import IDLE_TIMEOUT_S
 from core.real import RealEnv
 from proxy.s3.front import S3Front

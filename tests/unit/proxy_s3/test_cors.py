@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from botocore.exceptions import ClientError
 
-from core.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
+from core.auth.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
 from proxy.s3 import cors
 from proxy.s3.cors import Question, Rule
 from proxy.s3.errors import S3Error

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from core.errors import NotFound, RingstackError
-from core.http import Response
+from core.http.server import Response
 from core.limits import GIB, MIB, OBJECT_BYTES_MAX
 from proxy import expirer
 from proxy.s3 import complete, copy, multipart, multipart_listing

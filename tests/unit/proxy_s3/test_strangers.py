@@ -8,7 +8,7 @@ import json
 
 import pytest
 
-from core.s3_signature import FOR_ORIGIN
+from core.auth.s3_signature import FOR_ORIGIN
 from proxy.identity import AccessKey, Identity
 from tests.unit.proxy_s3.signer import NONE, UNSIGNED, Signer
 

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
+from core.ballot import ZERO
 from core.errors import Conflict, NotFound, RingstackError, Stale
-from core.stamp import ZERO
 from proxy.store.containers import Handle
 from proxy.store.purge import DELETED_RANGE
 from proxy.store.record import UPLOADS, Draft, ListQuery, ObjectName

@@ -7,9 +7,9 @@ import random
 from collections.abc import AsyncIterator
 from pathlib import Path
 
-from core.frame import Frame
-from core.link import FrameServer, Link, ServerConnection
 from core.real import RealEnv
+from core.rpc.frame import Frame
+from core.rpc.link import FrameServer, Link, ServerConnection
 from core.shared_memory import open_memory
 from objectd import wire
 from proxy.store.loans import LENT_BYTES_MIN, LOANS_MAX, Loans

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
+from core.ballot import ZERO
 from core.errors import PreconditionFailed
 from core.real import RealEnv
-from core.stamp import ZERO
 from objectd import wire
 from proxy.store.moving import Move
 from proxy.store.names import decode_object, object_entry

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
-from core.frame import Frame
-from core.link import LOST
+from core.rpc.frame import Frame
+from core.rpc.link import LOST
 from objectd import wire
 from proxy.store.cluster import Target
 from proxy.store.majority import plain

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from core.ballot import make_ballot
 from core.errors import UnknownOutcome
-from core.frame import Frame
-from core.stamp import make_ballot
+from core.rpc.frame import Frame
 from objectd import rows, wire
 from objectd.device import Device
 from proxy.repair.pace import Pace

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from core.ballot import clock_of
 from core.errors import NotFound, UnknownOutcome
-from core.stamp import clock_of
 from objectd import wire
 from proxy.repair.pace import Pace
 from proxy.store import envelope as envelopes

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from core.stamp import clock_of
+from core.ballot import clock_of
 from proxy.repair.pace import Pace
 from proxy.sweep.orphans import Orphans
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where

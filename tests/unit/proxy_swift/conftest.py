@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from core.http import HttpServer
+from core.http.server import HttpServer
 from core.real import RealEnv
 from proxy.archiving import ArchivingStore
 from proxy.store.port import Store

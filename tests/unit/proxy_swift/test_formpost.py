@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from core.http import Request
+from core.http.server import Request
 from proxy.traffic import PLACE
 
 KEY = "secret"

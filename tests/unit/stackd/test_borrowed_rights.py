@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from core.api.context import RequestContext
-from core.service_identity import on_behalf
+from core.auth.service_token import on_behalf
 from tests.compute_site import PROJECTS
 from tests.stack_site import ADMIN as ADMINS
 from tests.stack_site import StackSite, ask, for_test, resource, store_template, template_of

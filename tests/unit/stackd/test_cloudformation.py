@@ -15,9 +15,9 @@ from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
 from core.api.query_protocol import QueryFault, fields, nested
+from core.auth.identity import Identity
 from core.errors import Refused
-from core.http import Request
-from core.identity import Identity
+from core.http.server import Request
 from stackd.cloudformation.api import CloudFormation
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN

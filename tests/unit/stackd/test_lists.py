@@ -6,7 +6,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core import rows
+from core.sql import rows
 from stackd import stacks
 from stackd.tidying import KEPT_US, forget
 from tests.stack_site import StackSite, for_test, template_of

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from core import rows
+from core.sql import rows
 from stackd.engine import Change
 from stackd.stacks import RESOURCES
 from tests.stack_site import StackSite, for_test, resource, slow, template_of

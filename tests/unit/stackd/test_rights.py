@@ -9,8 +9,8 @@ from typing import Any
 import msgspec
 
 from core.api.context import RequestContext
-from core.identity import Identity
-from core.service_identity import on_behalf
+from core.auth.identity import Identity
+from core.auth.service_token import on_behalf
 from tests.compute_site import IMAGE, NETWORK, PROJECTS
 from tests.stack_site import StackSite, for_test, resource, store_template, template_of
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from core import rows
-from core.rows import Row
+from core.sql import rows
+from core.sql.rows import Row
 from stackd import stacks
 from tests.compute_site import IMAGE, NETWORK
 from tests.stack_site import StackSite, for_test, resource, slow, template_of

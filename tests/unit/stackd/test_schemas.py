@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from authd.signers import holder_of
-from core import rows
+from core.sql import rows
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN
 from stackd.kinds.table import KINDS

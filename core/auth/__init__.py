@@ -1,0 +1,1 @@
+"""Tokens, keys, signatures, revocation and policy enforcement."""

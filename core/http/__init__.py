@@ -1,0 +1,1 @@
+"""HTTP servers and clients, TLS and WebSockets."""

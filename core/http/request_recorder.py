@@ -1,0 +1,48 @@
+"""Every front has its requests answered here: they are counted and written to the access log, with a trace of those that were slow."""
+
+from __future__ import annotations
+
+import asyncio
+
+from core.env import Env
+from core.http.server import Handler, Request, Response
+from core.observability.log import AccessLog
+from core.observability.metrics import Metrics
+from core.observability.trace import TRACE, Asking, Trace
+
+SLOW_S = 0.1
+
+
+class RequestRecorder:
+    """One for each process that answers requests."""
+
+    def __init__(self, env: Env, metrics: Metrics, access: AccessLog) -> None:
+        self._env = env
+        self._metrics = metrics
+        self._access = access
+
+    async def answer(self, api: str, handler: Handler, request: Request) -> Response:
+        """Have a request answered by the API of that name. What another request asks for on its way is a part of that one's trace."""
+        outer, trace = TRACE.get(), Trace()
+        loop = asyncio.get_running_loop()
+        start_s, wall_us = loop.time(), self._env.wall_us()
+        if outer is not None and not outer.is_over:
+            async with Asking(f"{request.method} {request.path}", api):
+                response = await handler(request)
+        else:
+            token = TRACE.set(trace)
+            try:
+                response = await handler(request)
+            finally:
+                trace.is_over = True
+                TRACE.reset(token)
+        seconds = loop.time() - start_s - trace.rested_s
+        self._metrics.request(api, request.method, response.status, seconds)
+        request_id = str(request.context.get("id", ""))
+        took = response.status, int(seconds * 1e6), request.peer
+        self._access.add((str(wall_us), request_id, request.method, request.path, *took))
+        if trace.notes:
+            self._access.add_notes(request_id, trace.notes)
+        if seconds >= SLOW_S and trace.calls:
+            self._access.add_trace(request_id, trace, start_s)
+        return response

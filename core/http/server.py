@@ -1,0 +1,514 @@
+"""HTTP/1.1 server engine of the object port: requests with streaming bodies in, responses out.
+
+Built on uvloop/asyncio protocols and llhttp (through httptools), because the object path needs three
+times what a general framework gives per core. It promises: strict framing (a request with both
+Content-Length and Transfer-Encoding, a bad chunk or a torn header is answered 400 and closed; RFC 9112
+section 6), back-pressure in both directions, `100 Continue` only when the handler wants the body, one
+request at a time per connection in order, and that a handler sees `BodyTruncated` when the client goes.
+What all listeners promise besides is in `core.http.listener`. It knows nothing of S3, Swift, names or users.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import collections
+import logging
+from collections.abc import AsyncIterator
+from email.utils import formatdate
+from typing import Any
+
+import httptools
+
+from core import limits
+from core.errors import Refused
+from core.http.listener import (
+    BARREN_BYTES_MAX,
+    BODYLESS,
+    CONTINUE,
+    REASONS,
+    Connection,
+    Handler,
+    Listener,
+    ascii_request_line,
+    close_body,
+    fault_of_framing,
+    reason,
+    refusal,
+    report_failure,
+)
+from core.http.message import (
+    Body,
+    BodyTruncated,
+    Headers,
+    Request,
+    Response,
+    header_text,
+    is_header_name,
+)
+
+__all__ = [
+    "REASONS",
+    "Body",
+    "BodyTruncated",
+    "Handler",
+    "Headers",
+    "HttpServer",
+    "Request",
+    "Response",
+    "header_text",
+    "is_header_name",
+    "reason",
+]
+
+log = logging.getLogger("ringstack.http")
+
+SINGLE_HEADERS = frozenset({b"host", b"content-length", b"transfer-encoding"})
+
+
+class _DateCache:
+    """The Date header, formatted once a second."""
+
+    second = -1.0
+    line = b""
+
+    @classmethod
+    def get(cls, now: float) -> bytes:
+        if now - cls.second >= 1.0 or cls.second < 0:
+            cls.second = now
+            cls.line = b"\r\nDate: " + formatdate(usegmt=True).encode()
+        return cls.line
+
+
+class HttpConnection(Connection):
+    """One client connection: parser callbacks on one side, a handler task on the other."""
+
+    def __init__(self, server: HttpServer) -> None:
+        super().__init__(server)
+        self._parser: Any = httptools.HttpRequestParser(self)
+        self._queue: collections.deque[Request] = collections.deque()
+        self._incoming: Request | None = None  # its body is still arriving
+        self._url = b""
+        self._headers: dict[bytes, bytes] = {}
+        self._header_bytes = 0
+        self._header_count = 0
+        self._reading = True
+        self._writable = asyncio.Event()
+        self._writable.set()
+        self._continue_wanted: Request | None = None
+        self._paused_at = 0.0
+        self._between = True  # the next byte begins a request
+        self._head_known = False  # the head that the parser shows next is not the client's
+        self._lingering = False
+        self._lingered = 0
+        self._barren = (
+            0  # bytes taken in since the parser last had a head or a piece of body to show
+        )
+        self._refusal: tuple[int, str] | None = None
+
+    # -- transport callbacks -------------------------------------------------------------------
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        """Tell the reader of a body, and whoever waits to write."""
+        if self._incoming is not None:
+            self._incoming.body.fail("the client closed the connection")
+        self._queue.clear()
+        self._writable.set()
+        super().connection_lost(exc)
+
+    def data_received(self, data: bytes) -> None:
+        """Take what comes, or swallow it once all is said."""
+        if self._lingering:
+            self._lingered += len(data)
+            if self._lingered > limits.LINGER_BYTES_MAX and self._transport is not None:
+                self._transport.abort()
+        elif self._refusal is None:
+            super().data_received(data)
+
+    def _take(self, data: bytes) -> None:
+        """Feed the parser; anything it refuses ends the connection with 400."""
+        if self._between and not data.isascii():
+            data = ascii_request_line(data)
+        try:
+            self._parse(data)
+        except httptools.HttpParserInvalidMethodError:
+            self._refuse(405, "the method is not known")
+        except httptools.HttpParserError as error:
+            # set by a callback of ours while the parser ran, when the reason is our own
+            reason_given: tuple[int, str] | None = self._refusal
+            self._refuse(*(reason_given or (400, f"malformed request: {error}")))
+        self._barren += len(data)
+        if self._barren > BARREN_BYTES_MAX and self._refusal is None:
+            self._refuse(431, "the request headers are too large")
+        if self._must_pause():
+            self._pause()
+
+    def _parse(self, data: bytes) -> None:
+        """Feed the parser. Raises HttpParserError.
+
+        It ends a request that offers another protocol with its head. Whether the offer is taken only the answer tells, so the request is
+        an ordinary one (RFC 9110, section 7.8), and a new parser that is told only how its body is framed reads on.
+        """
+        while data:
+            try:
+                self._parser.feed_data(data)
+            except httptools.HttpParserUpgrade as offer:
+                data = data[offer.args[0] :]
+            else:
+                return
+            assert self._incoming is not None
+            length = self._incoming.body.length
+            framing = (
+                b"Transfer-Encoding: chunked" if length is None else b"Content-Length: %d" % length
+            )
+            self._parser = httptools.HttpRequestParser(self)
+            self._head_known = True
+            self._parser.feed_data(b"POST / HTTP/1.1\r\n%s\r\n\r\n" % framing)
+
+    def eof_received(self) -> bool:
+        """Half-close: a complete request is still answered."""
+        self._ended = True
+        if self._incoming is not None:
+            self._incoming.body.fail("the body ended early")
+        return self._task is not None
+
+    def pause_writing(self) -> None:
+        """The client reads slower than we write."""
+        self._writable.clear()
+
+    def resume_writing(self) -> None:
+        """The client caught up."""
+        self._writable.set()
+
+    # -- parser callbacks ----------------------------------------------------------------------
+
+    def on_message_begin(self) -> None:
+        """Start collecting a request."""
+        self._between = False
+        self._url = b""
+        self._headers = {}
+        self._header_bytes = 0
+        self._header_count = 0
+        if self._task is None:
+            self._arm(limits.HEADER_TIMEOUT_S)
+
+    def on_url(self, url: bytes) -> None:
+        """Collect the target (may come in pieces)."""
+        self._url += url
+        if len(self._url) > limits.URL_BYTES_MAX:
+            self._reject(414, "the request target is too long")
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        """Collect one header line."""
+        self._header_bytes += len(name) + len(value) + 4
+        self._header_count += 1
+        if (
+            self._header_bytes > limits.HEADER_BYTES_MAX
+            or self._header_count > limits.HEADER_COUNT_MAX
+        ):
+            self._reject(431, "the request headers are too large")
+        if b"\n" in value or b"\r" in value or b"\0" in value:
+            self._reject(400, "a header value holds a line break or NUL")
+        name = name.lower()
+        known = self._headers.get(name)
+        if known is not None and name in SINGLE_HEADERS:
+            self._reject(400, f"the header {name.decode('latin-1')} is given twice")
+        self._headers[name] = value if known is None else known + b"," + value
+
+    def on_headers_complete(self) -> None:
+        """Build the request and queue it for the handler."""
+        if self._head_known:
+            self._head_known = False
+            return
+        headers = self._headers
+        self._barren = 0
+        path, _, query = self._url.partition(b"?")
+        if not path.startswith(b"/"):
+            path = _path_of_absolute(path)
+        method: bytes = self._parser.get_method()
+        # llhttp has refused every byte of the target outside printable ASCII
+        request = Request(method.decode(), path.decode("ascii"), query.decode("ascii"), headers)
+        request.version = self._parser.get_http_version()
+        self._headers = {}  # trailers are read and forgotten, never mixed with the headers
+        if (fault := fault_of_framing(request)) is not None:
+            self._reject(*fault)
+        chunked = b"transfer-encoding" in headers
+        size = None if chunked else int(headers.get(b"content-length", b"0"))
+        request.keep_alive = self._parser.should_keep_alive()
+        self._introduce(request)
+        request.body = Body(self, size)
+        self._incoming = request
+        self._body_from, self._body_bytes = self._loop.time(), 0
+        self._queue.append(request)
+        if headers.get(b"expect", b"").lower() == b"100-continue":
+            self._continue_wanted = request
+        self._start_next()
+
+    def on_body(self, body: bytes) -> None:
+        """Pass a piece of body on."""
+        request = self._incoming
+        self._barren = 0
+        self._body_bytes += len(body)
+        if request is not None:
+            if self._continue_wanted is request:
+                self._continue_wanted = None  # the client did not wait for it
+            request.body.feed(body)
+
+    def on_message_complete(self) -> None:
+        """The request's last byte has arrived, or the parser gives up at an offer, see `_parse`."""
+        if self._parser.should_upgrade():
+            return
+        self._between = True
+        if self._incoming is not None:
+            if self._continue_wanted is self._incoming:
+                self._continue_wanted = None  # an empty body need not be asked for
+            self._incoming.body.finish()
+            self._incoming = None
+
+    # -- body flow -----------------------------------------------------------------------------
+
+    def want_body(self) -> None:
+        """The handler reads: send `100 Continue` if the client waits for it, and resume input."""
+        if self._continue_wanted is not None and self._transport is not None:
+            self._continue_wanted = None
+            self._body_from = self._loop.time()
+            self._transport.write(CONTINUE)
+        self.resume_input()
+
+    def resume_input(self) -> None:
+        """Read from the socket again if it was paused."""
+        if not self._reading and not self._closing and not self._must_pause():
+            assert self._transport is not None
+            self._reading = True
+            self._body_from += self._loop.time() - self._paused_at
+            self._transport.resume_reading()
+
+    def _awaited_body(self) -> Body | None:
+        incoming = self._incoming
+        if incoming is None or self._continue_wanted is incoming or not self._reading:
+            return None
+        return incoming.body
+
+    def _must_pause(self) -> bool:
+        """More is buffered than a connection may hold: of the body at work, or of pipelined requests."""
+        queue = self._queue
+        if not queue:
+            incoming = self._incoming
+            return incoming is not None and incoming.body.buffered > limits.BODY_BUFFER_HIGH_BYTES
+        if len(queue) >= limits.PIPELINED_REQUESTS_MAX:
+            return True
+        return sum(r.body.buffered for r in queue) > limits.BODY_BUFFER_HIGH_BYTES
+
+    def _pause(self) -> None:
+        if self._reading and self._transport is not None:
+            self._reading = False
+            self._paused_at = self._loop.time()
+            self._transport.pause_reading()
+
+    # -- handling ------------------------------------------------------------------------------
+
+    def _start_next(self) -> None:
+        if self._task is None and self._queue and not self._closing:
+            self._disarm()
+            self._at_work = self._queue.popleft()
+            self._task = self._loop.create_task(self._serve(self._at_work))
+
+    async def _serve(self, request: Request) -> None:
+        keep = False
+        try:
+            response = await self._handler()(request)
+            keep = await self._respond(request, response)
+            if keep:
+                keep = await self._drain(request)
+        except (Exception, asyncio.CancelledError) as error:
+            report_failure(request, error)
+            keep = False
+        finally:
+            self._rest()
+            self._after(keep=keep)
+
+    def _after(self, *, keep: bool) -> None:
+        if self._closing:
+            return
+        if not keep or self._server.draining or (self._ended and not self._queue):
+            if self._incoming is not None and not self._ended:
+                self._linger()
+            else:
+                self.close()
+            return
+        if self._refusal is not None:  # of what came after the answer, which had promised to go on
+            self._refuse(*self._refusal)
+            return
+        self._arm(limits.IDLE_TIMEOUT_S)
+        self._start_next()
+        self.resume_input()
+
+    async def _drain(self, request: Request) -> bool:
+        """Swallow what the handler did not read; False when the connection must close instead."""
+        body = request.body
+        if body.complete and not body.buffered:
+            return True
+        if self._continue_wanted is request:
+            self._continue_wanted = None
+            return False
+        left = limits.BODY_DRAIN_BYTES_MAX
+        if (body.length or 0) > left:
+            return False
+        while chunk := await body.read():
+            left -= len(chunk)
+            if left < 0:
+                return False
+        return True
+
+    async def _respond(self, request: Request, response: Response) -> bool:
+        if self._closing or self._transport is None:
+            if self._changes and not isinstance(response.body, bytes):
+                async for _ in response.body:  # what makes the answer may be the work
+                    pass
+            await close_body(response.body)
+            return False
+        body = response.body
+        keep = request.keep_alive and not self._server.draining
+        unread = request.body
+        if (
+            self._continue_wanted is request
+            or self._refusal is not None
+            or (not unread.complete and (unread.length or 0) > limits.BODY_DRAIN_BYTES_MAX)
+        ):
+            keep = False
+        lines = _lines_of(response)
+        bodyless = response.status in BODYLESS or request.method == "HEAD"
+        chunked = False
+        if isinstance(body, bytes):
+            size: int | None = response.length if response.length is not None else len(body)
+        else:
+            size = response.length
+            chunked = size is None and not bodyless
+            if chunked and request.version == "1.0":
+                chunked = keep = False  # the end of the connection ends the body
+        if chunked:
+            lines.append(b"Transfer-Encoding: chunked")
+        elif size is not None and response.status not in BODYLESS:
+            lines.append(b"Content-Length: %d" % size)
+        if not keep:
+            lines.append(b"Connection: close")
+        elif request.version == "1.0" or b"connection" in request.headers:
+            lines.append(b"Connection: keep-alive")
+        head = _head_of(lines) + _DateCache.get(self._loop.time()) + b"\r\n\r\n"
+        if isinstance(body, bytes):
+            self._transport.write(head if bodyless or not body else head + body)
+            if not self._writable.is_set():
+                await self._wait_writable()
+            return keep
+        self._transport.write(head)
+        if bodyless:
+            await close_body(body)
+            return keep
+        return await self._stream(body, chunked=chunked, size=size) and keep
+
+    async def _stream(self, body: AsyncIterator[bytes], *, chunked: bool, size: int | None) -> bool:
+        """Send an iterator; a body that fails or ends short cuts the connection."""
+        sent = 0
+        transport = self._transport
+        assert transport is not None
+        try:
+            async for chunk in body:
+                if self._closing and not self._changes:
+                    return False
+                if self._closing or not chunk:
+                    continue
+                sent += len(chunk)
+                if chunked:
+                    transport.writelines([b"%x\r\n" % len(chunk), chunk, b"\r\n"])
+                else:
+                    transport.write(chunk)
+                if not self._writable.is_set():
+                    await self._wait_writable()
+        except BaseException:
+            transport.abort()
+            raise
+        finally:
+            await close_body(body)
+        if self._closing:
+            return False
+        if chunked:
+            transport.write(b"0\r\n\r\n")
+        elif size is not None and sent != size:
+            log.error("a response body ended after %d of %d bytes", sent, size)
+            transport.abort()
+            return False
+        return True
+
+    async def _wait_writable(self) -> None:
+        """Wait until the client has read, or has gone."""
+        self._arm(limits.BODY_TIMEOUT_S)
+        await self._writable.wait()
+        self._disarm()
+
+    # -- refusal and end -----------------------------------------------------------------------
+
+    def _reject(self, status: int, message: str) -> None:
+        """Refuse from inside a parser callback: the parser stops at the exception."""
+        self._refusal = (status, message)
+        raise ValueError(message)
+
+    def _refuse(self, status: int, message: str) -> None:
+        """Answer an unparseable request and close; a handler at work keeps its answer."""
+        self._refusal = (status, message)
+        if self._incoming is not None:
+            self._incoming.body.fail(message)
+            self._incoming = None
+        if self._task is not None or self._queue:
+            self._queue.clear()
+            return
+        if self._transport is not None and not self._closing:
+            self._transport.write(refusal(status, message))
+        self._linger()
+
+    def _linger(self) -> None:
+        """Close with a body still arriving: end our side, then swallow some of it.
+
+        Closing at once would reset the connection and could take the answer with it before the client,
+        busy sending, has read it (RFC 9112 section 9.6).
+        """
+        transport = self._transport
+        if transport is None or self._closing or self._ended or not transport.can_write_eof():
+            self.close()
+            return
+        self._closing = self._lingering = True
+        self._incoming = None
+        transport.write_eof()
+        if not self._reading:
+            self._reading = True
+            transport.resume_reading()
+        self._arm(limits.LINGER_S)
+
+
+class HttpServer(Listener):
+    """Serves `handler` with the engine."""
+
+    def _connection(self) -> HttpConnection:
+        return HttpConnection(self)
+
+
+def _lines_of(response: Response) -> list[bytes]:
+    lines = [b"HTTP/1.1 %d %s" % (response.status, reason(response.status))]
+    for name, value in response.headers:
+        lines.append(f"{name}: {value}".encode())
+    return lines
+
+
+def _head_of(lines: list[bytes]) -> bytes:
+    """Raises Refused for a header that would be several."""
+    head = b"\r\n".join(lines)
+    if not head.count(b"\n") == head.count(b"\r") == len(lines) - 1:
+        raise Refused("BadHeader", "a response header holds a line break")
+    return head
+
+
+def _path_of_absolute(target: bytes) -> bytes:
+    """Path of an absolute-form target (RFC 9112 section 3.2.2); `*` and others become `/`."""
+    if b"://" in target:
+        rest = target.split(b"://", 1)[1]
+        slash = rest.find(b"/")
+        return rest[slash:] if slash >= 0 else b"/"
+    return b"/"

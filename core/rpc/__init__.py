@@ -1,0 +1,1 @@
+"""RPC between daemons: framing, links, mutual TLS and cluster membership."""

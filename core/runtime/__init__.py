@@ -1,0 +1,1 @@
+"""Process management: daemon lifecycle, subprocesses, namespaces and sandboxes."""

@@ -1,0 +1,1 @@
+"""Database access, migrations and row helpers for SQLite and PostgreSQL."""

@@ -1,0 +1,1 @@
+"""Types that daemons use to report measurements to the telemetry service."""
