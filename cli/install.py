@@ -13,7 +13,7 @@ from core.errors import Conflict, Refused
 from core.installation import CONFIG, IDENTITY, Config, Installation, Secrets
 from core.real import check_writable, make_directory
 from ring.draft import Draft
-from ring.place import new_devices
+from ring.new_devices import new_devices
 from ring.policy import Policy
 from ring.settings import Settings
 from ring.store import RingStore

@@ -21,7 +21,7 @@ from noded.spread import ask, take_roster
 from ring.device import Device
 from ring.epoch import Epoch
 from ring.file import decode_epoch
-from ring.place import next_address
+from ring.new_devices import next_address
 from ring.store import RingStore
 
 ANSWER_S = 10.0

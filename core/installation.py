@@ -252,7 +252,7 @@ class Installation:
         write_durably(self.data / name, text)
 
     def listens(self, config: Config) -> str:
-        """Where objectd of this node are given addresses from: see `ring.place`."""
+        """Where objectd of this node are given addresses from: see `ring.new_devices`."""
         if config.cluster_listen is None:
             return f"unix:{self.run}"
         return ("tcp:" if config.plain_links else "tls:") + config.cluster_listen

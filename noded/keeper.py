@@ -25,7 +25,7 @@ from ring.draft import Draft
 from ring.epoch import Epoch
 from ring.file import encode_epoch
 from ring.local import devices_of
-from ring.place import new_devices
+from ring.new_devices import new_devices
 from ring.store import RingStore
 
 TOKEN_S = 3600

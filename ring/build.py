@@ -25,16 +25,16 @@ from typing import Any, Literal, NamedTuple
 import numpy as np
 
 from core.errors import Refused
-from ring.chance import Chance
-from ring.deal import deal
 from ring.device import Device, check_devices
 from ring.draft import Draft
 from ring.epoch import Epoch, Sources
+from ring.exact_rebalance import settle
 from ring.exchange import Exchange
 from ring.grid import Grid, Table, lay_out
+from ring.initial_placement import deal
 from ring.moves import Moves, moves_between
 from ring.policy import Policy
-from ring.settle import settle
+from ring.seeded_random import Chance
 from ring.step import add_replica, take_step
 from ring.target import device_shares, partition_goal
 from ring.tree import grow

@@ -3,7 +3,7 @@
 The bulk of a rebalance. Every round offers each missing replica one random replica of a device in
 surplus and takes the offers that keep (or improve) the partition's bounds. Each accepted move
 serves both its ends, so as long as only such moves are made the number of moves is the smallest
-possible. What random offers do not find is left to `ring.settle`. Imported by the builder only,
+possible. What random offers do not find is left to `ring.exact_rebalance`. Imported by the builder only,
 because it needs numpy.
 """
 
@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from ring.chance import Chance
 from ring.grid import Flags, Grid, Integers, Table
+from ring.seeded_random import Chance
 
 IDLE_ROUNDS_MAX = 40  # consecutive rounds with too few accepted offers before giving up
 ACCEPTED_PERCENT_MIN = 1

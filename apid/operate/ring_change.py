@@ -23,7 +23,7 @@ from ring.draft import Draft
 from ring.epoch import Epoch
 from ring.goal import Goal, Throttle
 from ring.local import devices_of
-from ring.place import next_address
+from ring.new_devices import next_address
 from ring.plan import Plan, bytes_by_device, make_plan
 from ring.store import RingStore
 

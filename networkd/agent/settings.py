@@ -101,7 +101,7 @@ def tunnel_address(settings: Settings, config: Config) -> str:
 
 
 def closed(installation: Installation, config: Config) -> tuple[tuple[int, int], ...]:
-    """Ports at which daemons of nodes speak with one another: noded's, those above it (`ring.place`), and that of volumes.
+    """Ports at which daemons of nodes speak with one another: noded's, those above it (`ring.new_devices`), and that of volumes.
 
     The API's and the object store's are public wherever they are.
     """

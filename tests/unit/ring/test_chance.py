@@ -2,7 +2,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from ring.chance import Chance, random_order
+from ring.seeded_random import Chance, random_order
 
 
 def test_the_stream_is_splitmix64() -> None:

@@ -2,11 +2,11 @@ from __future__ import annotations
 
 import numpy as np
 
-from ring.chance import Chance
-from ring.deal import deal
 from ring.device import Device
 from ring.exchange import Exchange
 from ring.grid import Grid, lay_out
+from ring.initial_placement import deal
+from ring.seeded_random import Chance
 from ring.target import device_shares, partition_goal
 from ring.tree import grow
 from tests.model import rings

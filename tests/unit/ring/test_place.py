@@ -7,7 +7,7 @@ import dataclasses
 import pytest
 
 from core.errors import Refused
-from ring.place import new_devices, next_address
+from ring.new_devices import new_devices, next_address
 
 PATHS = ("/a", "/b", "/c", "/d")
 

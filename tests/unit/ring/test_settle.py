@@ -4,10 +4,10 @@ import numpy as np
 import pytest
 
 from core.errors import Bug
-from ring.chance import Chance
 from ring.device import Device
+from ring.exact_rebalance import settle
 from ring.grid import Grid, lay_out
-from ring.settle import settle
+from ring.seeded_random import Chance
 from ring.target import Goal, device_shares, partition_goal
 from ring.tree import grow
 from tests.model import rings

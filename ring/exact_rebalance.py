@@ -18,8 +18,8 @@ from collections import defaultdict, deque
 import numpy as np
 
 from core.errors import Bug
-from ring.chance import Chance
 from ring.grid import Flags, Grid, Integers, Table, occurrences
+from ring.seeded_random import Chance
 from ring.tree import LEVELS
 
 HOMELESS = -1

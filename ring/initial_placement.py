@@ -11,8 +11,8 @@ from __future__ import annotations
 
 import numpy as np
 
-from ring.chance import GAMMA, Chance, random_order, scramble
 from ring.grid import Grid, Integers, Table, occurrences
+from ring.seeded_random import GAMMA, Chance, random_order, scramble
 from ring.tree import LEVELS
 
 MIXING_ROUNDS_PER_REPLICA = 4
