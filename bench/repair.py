@@ -26,9 +26,9 @@ from core.limits import MIB
 from core.real import RealDisk, RealEnv
 from objectd import wire
 from objectd.device import Device, DeviceIdentity
-from objectd.lmdbindex import LmdbIndex
+from objectd.index.lmdb import LmdbIndex
 from objectd.placement import Placement
-from objectd.server import ObjectServer
+from objectd.rpc.server import ObjectServer
 from proxy.repair.agent import Agent, one_pass
 from proxy.repair.pace import Pace
 from proxy.repair.plan import piece_work, range_work
@@ -263,9 +263,9 @@ async def compare(root: Path, count: int) -> dict[str, float]:
 
 def fill(device: Device, count: int) -> None:
     """Registers straight into the index, as the log would bring them."""
-    from objectd import record as records
-    from objectd.record import Place, RecordHeader, RegisterHead
-    from objectd.walk import Scanned
+    from objectd.log import record as records
+    from objectd.log.record import Place, RecordHeader, RegisterHead
+    from objectd.log.segment_scanner import Scanned
 
     body = b"summary" + bytes(100)
     head = RegisterHead(bytes(16), wire.LIVE, 100, 0, wire.digest_of(body), 7, 100)

@@ -17,11 +17,12 @@ from typing import TYPE_CHECKING, TypeVar
 
 from core.errors import Corrupt
 from core.limits import MIB
-from objectd import record as records
-from objectd import rows, wire
-from objectd.record import Place
-from objectd.rows import BlobRow, RegisterRow
-from objectd.walk import Scanned
+from objectd import wire
+from objectd.index import rows
+from objectd.index.rows import BlobRow, RegisterRow
+from objectd.log import record as records
+from objectd.log.record import Place
+from objectd.log.segment_scanner import Scanned
 
 if TYPE_CHECKING:
     from objectd.device import Device

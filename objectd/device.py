@@ -24,24 +24,25 @@ from core import limits
 from core.ballot import clock_of
 from core.env import Buffer, Disk, Env
 from core.errors import Bug, Corrupt
-from objectd import record as records
-from objectd import rows, tally, wire
+from objectd import wire
 from objectd.acceptor import Acceptor
-from objectd.counted import while_counted
 from objectd.damage import Damage
 from objectd.generation import Generation
-from objectd.hints import Hinted, hint_path, read_hint
-from objectd.index import BAD_ROW, LOST_LOG, MADE_AGAIN, Index
-from objectd.log import Log
-from objectd.rangestats import RangeStats
+from objectd.index import partition_digest, rows
+from objectd.index.interface import BAD_ROW, LOST_LOG, MADE_AGAIN, Index
+from objectd.index.range_stats import RangeStats
+from objectd.index.register_row import apply_register
+from objectd.index.rows import BlobRow, RegisterRow, StatsRow
+from objectd.log import record as records
+from objectd.log.hints import Hinted, hint_path, read_hint
+from objectd.log.record import BlobHead, Place, RegisterHead
+from objectd.log.segment_list import PATH as LIST_PATH
+from objectd.log.segment_list import lost_places, write_list
+from objectd.log.segment_scanner import Scanned, read_beside
+from objectd.log.writer import Log
 from objectd.reclaim import Reclaim
-from objectd.record import BlobHead, Place, RegisterHead
-from objectd.registerrow import apply_register
-from objectd.rows import BlobRow, RegisterRow, StatsRow
-from objectd.segment_list import PATH as LIST_PATH
-from objectd.segment_list import lost_places, write_list
+from objectd.rpc.in_flight import while_counted
 from objectd.state import keep_ring, load_state, read_state, save_state
-from objectd.walk import Scanned, read_beside
 from ring.epoch import Epoch
 
 log = logging.getLogger("ringstack.objectd")
@@ -348,7 +349,7 @@ class Device:
             if old.place == scanned.place:
                 return
             self.account_segment(old.place, -1)
-            tally.count_piece(self.index, partition, scanned.key, old, sign=-1)
+            partition_digest.count_piece(self.index, partition, scanned.key, old, sign=-1)
         else:
             self.blob_count += 1
         header = scanned.header
@@ -364,13 +365,13 @@ class Device:
             stamp=stamp,
         )
         self.index.put(key, rows.pack_blob(row))
-        tally.count_piece(self.index, partition, scanned.key, row, sign=1)
+        partition_digest.count_piece(self.index, partition, scanned.key, row, sign=1)
         self.account_segment(scanned.place, 1)
 
     def mark_bad(self, key: bytes, row: BlobRow) -> None:
         """The piece behind a row does not verify: it counts as missing until it is written again."""
         partition = self.partition_of(key[: wire.BLOB_ID_BYTES])
-        tally.count_piece(self.index, partition, key, row, sign=-1)
+        partition_digest.count_piece(self.index, partition, key, row, sign=-1)
         self.index.put(rows.blob_prefix(partition, key), rows.pack_blob(row._replace(bad=True)))
         self._uncommitted += 1
 
@@ -386,7 +387,7 @@ class Device:
                 self.account_segment(row.place, -1)
                 self.index.delete(key)
                 self.blob_count -= 1
-                tally.count_piece(self.index, partition, piece, row, sign=-1)
+                partition_digest.count_piece(self.index, partition, piece, row, sign=-1)
                 self.damage.piece_gone(piece)
 
     def _apply_fence(self, scanned: Scanned) -> None:

@@ -15,10 +15,11 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
-from objectd import record as records
-from objectd import rows, wire
-from objectd.rows import RegisterRow
-from objectd.walk import Scanned
+from objectd import wire
+from objectd.index import rows
+from objectd.index.rows import RegisterRow
+from objectd.log import record as records
+from objectd.log.segment_scanner import Scanned
 
 if TYPE_CHECKING:
     from objectd.device import Device

@@ -25,14 +25,14 @@ from core.observability.metrics import Metrics
 from core.real import RealDisk, RealEnv, make_directory, write_durably
 from core.rpc.mtls import Trust
 from core.runtime import daemon
-from objectd import compact
-from objectd.care import Care
 from objectd.device import Device, DeviceIdentity
 from objectd.identity import read_identity, refresh_identity, write_identity
-from objectd.lmdbindex import LmdbError, LmdbIndex
-from objectd.note import Note, forget_notes
+from objectd.index.lmdb import LmdbError, LmdbIndex
+from objectd.maintenance import compact
+from objectd.maintenance.device_recovery import Care
 from objectd.placement import Placement
-from objectd.server import ObjectServer
+from objectd.rollback_marker import Note, forget_notes
+from objectd.rpc.server import ObjectServer
 from objectd.state import read_state
 from ring.device import Device as RingDevice
 from ring.epoch import Epoch

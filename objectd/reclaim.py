@@ -13,12 +13,13 @@ from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
 from core.ballot import ZERO, stage_of
-from objectd import record as records
-from objectd import rows, wire
-from objectd.counted import while_counted
-from objectd.record import Place
-from objectd.rows import RegisterRow
-from objectd.walk import Scanned
+from objectd import wire
+from objectd.index import rows
+from objectd.index.rows import RegisterRow
+from objectd.log import record as records
+from objectd.log.record import Place
+from objectd.log.segment_scanner import Scanned
+from objectd.rpc.in_flight import while_counted
 
 if TYPE_CHECKING:
     from objectd.device import Device

@@ -15,8 +15,8 @@ from core.checksummed_json import with_sum, without_sum
 from core.env import Disk
 from core.errors import Corrupt
 from core.reserved_space import NO_ROOM
-from objectd import record as records
-from objectd.walk import read_beside
+from objectd.log import record as records
+from objectd.log.segment_scanner import read_beside
 from ring.epoch import Epoch
 from ring.file import decode_epoch, encode_epoch
 

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from core.ballot import ZERO
-from objectd import rows
 from objectd.acceptor import Acceptor
 from objectd.device import Device
+from objectd.index import rows
 
 
 class BrokenAcceptor(Acceptor):

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Sequence
 
 from core.env import Buffer
 from core.errors import Corrupt
-from objectd import record as records
+from objectd.log import record as records
 from sim.faults import Faults
 
 SECTOR_BYTES = 512

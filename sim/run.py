@@ -20,8 +20,9 @@ from typing import NamedTuple
 import xxhash
 
 from core.errors import NotFound, RingstackError, Unavailable
-from objectd import rows, wire
+from objectd import wire
 from objectd.device import Device
+from objectd.index import rows
 from proxy.store import names
 from proxy.store.record import ListQuery, ObjectName
 from proxy.store.verbs import ClusterStore

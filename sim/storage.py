@@ -1,7 +1,7 @@
 """Simulated storage: machines, their objectd processes, the devices that these serve.
 
 A device's platter outlives its process, and the newest ring outlives all processes of its machine. As in production, a device that has
-failed is opened anew (`objectd.care`) once it takes writes, and others of its process are not concerned.
+failed is opened anew (`objectd.maintenance.device_recovery`) once it takes writes, and others of its process are not concerned.
 """
 
 from __future__ import annotations
@@ -11,16 +11,17 @@ from contextlib import suppress
 from typing import TYPE_CHECKING
 
 from core.errors import Corrupt, Unavailable
-from objectd import compact, rows
 from objectd.acceptor import RANGE_END
-from objectd.care import Care
 from objectd.device import Device, DeviceIdentity
-from objectd.index import MADE_AGAIN
-from objectd.memindex import MemoryIndex
-from objectd.note import Noted, doubt_older_copy, noted_of
+from objectd.index import rows
+from objectd.index.interface import MADE_AGAIN
+from objectd.index.memory import MemoryIndex
+from objectd.maintenance import compact
+from objectd.maintenance.device_recovery import Care
+from objectd.maintenance.scrub import Scrub
 from objectd.placement import Placement
-from objectd.scrub import Scrub
-from objectd.server import ObjectServer
+from objectd.rollback_marker import Noted, doubt_older_copy, noted_of
+from objectd.rpc.server import ObjectServer
 from ring.epoch import Epoch
 from sim.broken_parts import BROKEN_ACCEPTORS, BROKEN_DEVICES
 from sim.disk import Platter, SimDisk

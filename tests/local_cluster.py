@@ -7,9 +7,9 @@ from typing import Self
 
 from core.real import RealDisk, RealEnv
 from objectd.device import Device, DeviceIdentity
-from objectd.lmdbindex import LmdbIndex
+from objectd.index.lmdb import LmdbIndex
 from objectd.placement import Placement
-from objectd.server import ObjectServer
+from objectd.rpc.server import ObjectServer
 from proxy.store.cluster import Cluster
 from proxy.store.verbs import ClusterStore
 from ring import build

@@ -22,7 +22,8 @@ from core import checksum
 from core.ballot import ZERO
 from core.errors import Corrupt, RingstackError, Unavailable
 from core.rpc.frame import Frame
-from objectd import rows, wire
+from objectd import wire
+from objectd.index import rows
 from proxy.repair.peers import answer, ask
 from proxy.store import names
 from proxy.store.cluster import Cluster, Target

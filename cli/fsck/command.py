@@ -24,7 +24,7 @@ from core.errors import Unavailable
 from core.installation import Installation
 from core.real import RealEnv
 from objectd.placement import Placement
-from objectd.server import ObjectServer
+from objectd.rpc.server import ObjectServer
 from proxy.connect import connect
 from proxy.store.cluster import Cluster
 

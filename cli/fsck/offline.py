@@ -19,12 +19,12 @@ from core.installation import Installation
 from core.real import RealDisk, RealEnv, sync_directory
 from objectd.device import Device, DeviceIdentity
 from objectd.identity import read_identity
-from objectd.index import LOST_LOG, MADE_AGAIN
-from objectd.lmdbindex import LmdbIndex, copy_trusted
+from objectd.index.interface import LOST_LOG, MADE_AGAIN
+from objectd.index.lmdb import LmdbIndex, copy_trusted
+from objectd.log.segment_list import write_list
+from objectd.maintenance.verify import SHOWN_MAX, differences, verify_device
 from objectd.readonly import ReadOnlyDisk
-from objectd.segment_list import write_list
 from objectd.state import save_state
-from objectd.verify import SHOWN_MAX, differences, verify_device
 from ring.device import Device as RingDevice
 from ring.epoch import Epoch
 from ring.local import devices_of

@@ -7,7 +7,8 @@ from typing import NamedTuple
 
 from cli.fsck.findings import Finding
 from core.ballot import ZERO
-from objectd import rows, wire
+from objectd import wire
+from objectd.index import rows
 from proxy.store.majority import Majority
 
 NAMES_SHOWN = 3

@@ -13,10 +13,10 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from core.errors import Corrupt
-from objectd import rows
-from objectd.index import FORMAT, Index
-from objectd.lmdbindex import CLEAN, LEFT, STARTS, LmdbIndex
-from objectd.memindex import MemoryIndex
+from objectd.index import rows
+from objectd.index.interface import FORMAT, Index
+from objectd.index.lmdb import CLEAN, LEFT, STARTS, LmdbIndex
+from objectd.index.memory import MemoryIndex
 from tests.small_disk import fill, small_disk
 
 BRANCH = 1  # a page of an LMDB file that points to others

@@ -7,9 +7,10 @@ from typing import NamedTuple
 
 from core.ballot import ZERO, stage_of
 from core.checksum import block_sums
-from objectd import record as records
-from objectd import rows, wire
+from objectd import wire
 from objectd.device import Device
+from objectd.index import rows
+from objectd.log import record as records
 
 
 class Kept(NamedTuple):

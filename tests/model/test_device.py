@@ -16,10 +16,11 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from core.ballot import make_ballot
 from core.checksum import block_sums
-from objectd import compact, wire
+from objectd import wire
 from objectd.device import FULL_RESERVE_BYTES, Device, DeviceIdentity
-from objectd.hints import HintWriter, hint_path
-from objectd.memindex import MemoryIndex
+from objectd.index.memory import MemoryIndex
+from objectd.log.hints import HintWriter, hint_path
+from objectd.maintenance import compact
 from sim.disk import Platter, SimDisk
 from sim.env import SimEnv
 from sim.faults import quiet

@@ -11,11 +11,12 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from core.ballot import make_ballot
-from objectd import rows, wire
-from objectd.listing import Pager, list_page
-from objectd.memindex import MemoryIndex
-from objectd.record import Place
-from objectd.rows import RegisterRow
+from objectd import wire
+from objectd.index import rows
+from objectd.index.listing import Pager, list_page
+from objectd.index.memory import MemoryIndex
+from objectd.index.rows import RegisterRow
+from objectd.log.record import Place
 from proxy.store.majority import Majority, plain
 from proxy.store.ranges import ListedRow, _Merge
 from proxy.store.record import ListQuery

@@ -11,10 +11,10 @@ import pytest
 from core.ballot import make_ballot
 from core.checksum import block_sums
 from core.errors import Corrupt
-from objectd import record as records
 from objectd import wire
 from objectd.device import Device, DeviceIdentity
-from objectd.memindex import MemoryIndex
+from objectd.index.memory import MemoryIndex
+from objectd.log import record as records
 from objectd.state import DeviceState, save_state
 from sim.disk import Platter, SimDisk
 from sim.faults import quiet

@@ -15,9 +15,9 @@ from core.checksum import (
 )
 from core.errors import Corrupt
 from core.limits import SUM_BLOCK_BYTES
-from objectd import record as records
 from objectd import wire
-from objectd.record import BlobHead, RegisterHead
+from objectd.log import record as records
+from objectd.log.record import BlobHead, RegisterHead
 
 kinds = st.sampled_from(sorted(records.KINDS))
 keys = st.binary(max_size=60)

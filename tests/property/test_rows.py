@@ -5,9 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from objectd import rows
-from objectd.record import Place
-from objectd.rows import BlobRow, RegisterRow, StatsRow, Tally
+from objectd.index import rows
+from objectd.index.rows import BlobRow, RegisterRow, StatsRow, Tally
+from objectd.log.record import Place
 from objectd.wire import NAME_BYTES_MAX
 
 sixteen = st.binary(min_size=16, max_size=16)

@@ -8,7 +8,7 @@ import pytest
 
 from core import limits
 from core.limits import KIB
-from objectd import compact, holes
+from objectd.maintenance import compact, hole_punch
 from sim.faults import swarm
 from sim.run import run_seed
 
@@ -23,8 +23,8 @@ def _small_segments(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(compact, "LOW_BYTES", 1 << 40)
     monkeypatch.setattr(compact, "CLOSE_BYTES", 16 * KIB)
     monkeypatch.setattr(compact, "DEAD_BYTES_MIN", 512)
-    monkeypatch.setattr(holes, "DEAD_BYTES_MIN", 256)
-    monkeypatch.setattr(holes, "HOLE_BYTES_MIN", 64)
+    monkeypatch.setattr(hole_punch, "DEAD_BYTES_MIN", 256)
+    monkeypatch.setattr(hole_punch, "HOLE_BYTES_MIN", 64)
 
 
 @pytest.mark.long

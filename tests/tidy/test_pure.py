@@ -35,8 +35,8 @@ VALUES = {
     "core.http.server.is_header_name",  # looks at a text
     "core.sql.rows.Row",
     "meterd.metrics.reading.Asked",
-    "objectd.index.BAD_ROW",
-    "objectd.index.Index",
+    "objectd.index.interface.BAD_ROW",
+    "objectd.index.interface.Index",
     "proxy.large.DYNAMIC_SEGMENTS_MAX",
     "proxy.large.LINKS_MAX",
     "proxy.large.LINK_SUFFIX",

@@ -18,16 +18,17 @@ from cli.fsck.command import fsck
 from cli.fsck.findings import KINDS, Report
 from core.installation import Installation
 from core.real import RealDisk, RealEnv
-from objectd import record as records
-from objectd import rows, wire
+from objectd import wire
 from objectd.device import Device
 from objectd.identity import read_identity
-from objectd.lmdbindex import LmdbIndex
-from objectd.log import segment_path
+from objectd.index import rows
+from objectd.index.lmdb import LmdbIndex
+from objectd.log import record as records
+from objectd.log.segment_list import write_list
+from objectd.log.writer import segment_path
 from objectd.main import open_device
 from objectd.placement import Placement
-from objectd.segment_list import write_list
-from objectd.server import ObjectServer
+from objectd.rpc.server import ObjectServer
 from proxy.store.cluster import Cluster
 from proxy.store.record import ObjectName
 from proxy.store.verbs import ClusterStore

@@ -13,10 +13,10 @@ from core.rpc.frame import Frame
 from core.rpc.link import Link
 from objectd import wire
 from objectd.device import Device, DeviceIdentity
-from objectd.index import Index
-from objectd.memindex import MemoryIndex
+from objectd.index.interface import Index
+from objectd.index.memory import MemoryIndex
 from objectd.placement import Placement
-from objectd.server import ObjectServer
+from objectd.rpc.server import ObjectServer
 from ring.build import build
 from ring.epoch import Epoch
 from sim.disk import Platter, SimDisk

@@ -16,13 +16,14 @@ import pytest
 from core.errors import Corrupt
 from core.installation import IDENTITY as MARKER
 from core.real import write_durably
-from objectd import compact, wire
-from objectd.care import Care
+from objectd import wire
 from objectd.damage import READS_FAILED_MAX
 from objectd.device import Device
-from objectd.index import BAD_ROW
+from objectd.index.interface import BAD_ROW
+from objectd.index.memory import MemoryIndex
 from objectd.main import commit_often, probe
-from objectd.memindex import MemoryIndex
+from objectd.maintenance import compact
+from objectd.maintenance.device_recovery import Care
 from sim.disk import Platter, SimDisk
 from tests.unit.objectd.node import IDENTITY, Node, ballot, body_parts
 from tests.virtual import World, run

@@ -11,10 +11,11 @@ from hypothesis import strategies as st
 
 from core.errors import Corrupt
 from core.limits import MIB
-from objectd import compact, wire
-from objectd.compact import Candidate, choose
+from objectd import wire
 from objectd.device import FULL_RESERVE_BYTES, Device
-from objectd.ringcalls import forget_partition
+from objectd.maintenance import compact
+from objectd.maintenance.compact import Candidate, choose
+from objectd.rpc.ring import forget_partition
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.objectd.test_server import on_node
 from tests.virtual import World, run

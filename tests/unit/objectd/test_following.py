@@ -12,10 +12,10 @@ import pytest
 from core.ballot import make_ballot
 from objectd import wire
 from objectd.device import Device, DeviceIdentity
-from objectd.memindex import MemoryIndex
+from objectd.index.memory import MemoryIndex
 from objectd.placement import Placement
-from objectd.ringcalls import ANSWER_S, joined
-from objectd.server import ObjectServer
+from objectd.rpc.ring import ANSWER_S, joined
+from objectd.rpc.server import ObjectServer
 from ring.build import build
 from ring.epoch import Epoch
 from sim.cluster import PART_POWER, SEED, make_draft

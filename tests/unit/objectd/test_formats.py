@@ -11,10 +11,11 @@ from core.data_format import DATA_FORMAT
 from core.rpc import frame as framing
 from core.rpc.frame import Frame
 from core.rpc.link import LOST
-from objectd import record as records
-from objectd import rows, wire
-from objectd.record import Place
-from objectd.rows import BlobRow, RegisterRow, StatsRow, Tally
+from objectd import wire
+from objectd.index import rows
+from objectd.index.rows import BlobRow, RegisterRow, StatsRow, Tally
+from objectd.log import record as records
+from objectd.log.record import Place
 
 DOCS = Path(__file__).parents[3] / "docs" / "formats"
 BALLOT = bytes.fromhex("00000001" + "0000000000000002" + "00000003")

@@ -9,7 +9,8 @@ import msgspec
 import pytest
 
 from core.limits import MIB
-from objectd import compact, wire
+from objectd import wire
+from objectd.maintenance import compact
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.objectd.test_reclaim import seal
 from tests.unit.objectd.test_server import on_node

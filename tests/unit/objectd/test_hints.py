@@ -6,8 +6,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from core.limits import MIB
-from objectd import compact, hints, wire
-from objectd.verify import verify_device
+from objectd import wire
+from objectd.log import hints
+from objectd.maintenance import compact
+from objectd.maintenance.verify import verify_device
 from tests.unit.objectd.node import Node, ballot, body_parts
 from tests.unit.objectd.test_reclaim import GRAVE, RANGE, raise_floor, reclaim, seal
 from tests.unit.objectd.test_server import on_node

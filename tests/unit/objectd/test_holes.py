@@ -7,11 +7,12 @@ import asyncio
 import pytest
 
 from core.limits import MIB
-from objectd import compact, wire
+from objectd import wire
 from objectd.device import FULL_RESERVE_BYTES
-from objectd.holes import punch_dead_blobs
-from objectd.scrub import Scrub
-from objectd.verify import verify_device
+from objectd.maintenance import compact
+from objectd.maintenance.hole_punch import punch_dead_blobs
+from objectd.maintenance.scrub import Scrub
+from objectd.maintenance.verify import verify_device
 from tests.unit.objectd.node import Node, ballot, body_parts
 from tests.unit.objectd.test_compact import drop, seal
 from tests.unit.objectd.test_server import on_node

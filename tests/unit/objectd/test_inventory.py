@@ -9,8 +9,9 @@ from typing import Any
 import msgspec
 
 from core.checksum import block_sums
-from objectd import rows, wire
+from objectd import wire
 from objectd.device import Device
+from objectd.index import rows
 from tests.model.device_state import check_tallies
 from tests.unit.objectd.node import Node, ballot, body_parts
 from tests.virtual import World, run

@@ -14,11 +14,11 @@ from cli.install import install
 from core.errors import Conflict, Corrupt
 from core.installation import Installation
 from core.real import RealDisk, RealEnv
-from objectd import record as records
-from objectd.compact import upkeep
 from objectd.device import Device, DeviceIdentity
 from objectd.identity import read_identity
+from objectd.log import record as records
 from objectd.main import Opening, check_identity, check_place, lock_device, open_device
+from objectd.maintenance.compact import upkeep
 from objectd.state import DeviceState, read_state, save_state
 from ring.build import build, build_all
 from ring.draft import Draft

@@ -6,7 +6,8 @@ import msgspec
 
 from core.ballot import had_by_all
 from core.limits import MIB
-from objectd import compact, wire
+from objectd import wire
+from objectd.maintenance import compact
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.objectd.test_server import on_node
 

@@ -12,9 +12,11 @@ import pytest
 
 from core.checksum import block_sums
 from core.limits import MIB
-from objectd import compact, rows, wire
-from objectd import record as records
-from objectd.scrub import POSITION, Scrub
+from objectd import wire
+from objectd.index import rows
+from objectd.log import record as records
+from objectd.maintenance import compact
+from objectd.maintenance.scrub import POSITION, Scrub
 from tests.model.device_state import check_tallies
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.virtual import World, run

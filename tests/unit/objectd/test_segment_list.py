@@ -9,14 +9,15 @@ import pytest
 
 from core.checksummed_json import with_sum
 from core.errors import Corrupt
-from objectd import compact, wire
-from objectd import record as records
+from objectd import wire
 from objectd.device import Device
-from objectd.hints import hint_path
-from objectd.log import segment_path
-from objectd.memindex import MemoryIndex
-from objectd.scrub import Scrub
-from objectd.segment_list import PATH, lost_places, write_list
+from objectd.index.memory import MemoryIndex
+from objectd.log import record as records
+from objectd.log.hints import hint_path
+from objectd.log.segment_list import PATH, lost_places, write_list
+from objectd.log.writer import segment_path
+from objectd.maintenance import compact
+from objectd.maintenance.scrub import Scrub
 from objectd.state import load_state
 from sim.disk import SimDisk
 from tests.unit.objectd.node import IDENTITY, Node, ballot, body_parts

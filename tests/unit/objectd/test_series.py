@@ -5,7 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from core.ballot import clock_of
-from objectd import rows, wire
+from objectd import wire
+from objectd.index import rows
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.virtual import World, run
 

@@ -16,11 +16,12 @@ from core.ballot import ZERO, stage_of
 from core.checksum import sums_match
 from core.limits import SUM_BLOCK_BYTES
 from core.rpc.frame import Frame
-from objectd import rows, wire
+from objectd import wire
 from objectd.device import FULL_RESERVE_BYTES
-from objectd.listing import SKIPS_MAX
-from objectd.memindex import MemoryIndex
-from objectd.verify import verify_device
+from objectd.index import rows
+from objectd.index.listing import SKIPS_MAX
+from objectd.index.memory import MemoryIndex
+from objectd.maintenance.verify import verify_device
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.virtual import World, run
 

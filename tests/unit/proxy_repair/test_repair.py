@@ -11,7 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from objectd import rows, wire
+from objectd import wire
+from objectd.index import rows
 from proxy.repair.agent import Done, heal, one_pass
 from proxy.repair.pace import Pace
 from proxy.store.cluster import Target

@@ -8,7 +8,7 @@ import random
 import pytest
 
 from core.errors import Refused
-from objectd import rows
+from objectd.index import rows
 from proxy.store.layout import layout_of
 from proxy.store.record import ListQuery
 from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud

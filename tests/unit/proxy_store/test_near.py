@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 
 from core.real import RealEnv
-from objectd import compact, wire
+from objectd import wire
+from objectd.maintenance import compact
 from proxy.store.port import Draft, ObjectName
 from proxy.store.record import Found
 from proxy.store.shared import LOOK_S, SharedFiles

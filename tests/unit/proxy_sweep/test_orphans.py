@@ -11,8 +11,9 @@ import pytest
 from core.ballot import make_ballot
 from core.errors import UnknownOutcome
 from core.rpc.frame import Frame
-from objectd import rows, wire
+from objectd import wire
 from objectd.device import Device
+from objectd.index import rows
 from proxy.repair.pace import Pace
 from proxy.store import envelope, names
 from proxy.store.blobs import Written

@@ -7,9 +7,9 @@ is comparing one row for each partition. A row that would count nothing is not t
 
 from __future__ import annotations
 
-from objectd import rows
-from objectd.index import Index
-from objectd.rows import BlobRow, StatsRow, Tally
+from objectd.index import rows
+from objectd.index.interface import Index
+from objectd.index.rows import BlobRow, StatsRow, Tally
 
 _NOTHING = Tally()
 

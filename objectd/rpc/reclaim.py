@@ -12,9 +12,9 @@ from core.ballot import is_reached
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
 from objectd import wire
-from objectd.blobcalls import status_of
 from objectd.device import Device
-from objectd.ringcalls import give_up
+from objectd.rpc.blobs import status_of
+from objectd.rpc.ring import give_up
 
 log = logging.getLogger("ringstack.objectd")
 

@@ -11,11 +11,12 @@ from core.errors import Corrupt
 from core.limits import MIB
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
-from objectd import rows, wire
-from objectd.blobcalls import status_of
+from objectd import wire
 from objectd.device import Device
 from objectd.generation import Named
-from objectd.rows import RegisterRow
+from objectd.index import rows
+from objectd.index.rows import RegisterRow
+from objectd.rpc.blobs import status_of
 
 log = logging.getLogger("ringstack.objectd")
 

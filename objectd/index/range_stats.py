@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from objectd import rows, tally
-from objectd.index import Index
-from objectd.rows import StatsRow
+from objectd.index import partition_digest, rows
+from objectd.index.interface import Index
+from objectd.index.rows import StatsRow
 
 CACHED_MAX = 50_000
 
@@ -40,7 +40,9 @@ class RangeStats:
         """Write what has changed."""
         for range_id in sorted(self._dirty):
             partition, new = self._partition_of(range_id), self._rows[range_id]
-            tally.count_range(self._index, partition, range_id, old=self._stored(range_id), new=new)
+            partition_digest.count_range(
+                self._index, partition, range_id, old=self._stored(range_id), new=new
+            )
             self._index.put(rows.stats_key(partition, range_id), rows.pack_stats(new))
         self._dirty.clear()
         if len(self._rows) > CACHED_MAX:

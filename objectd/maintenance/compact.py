@@ -4,7 +4,7 @@
 recovery, registers by ballot and blobs by place), and a segment goes only when nothing points to it any
 more. Background work: one segment at a time, at a bounded rate. A segment with a record that does not
 verify stays; the others go on. On a disk that is nearly full only what fits is copied, the segment being written is
-closed early when some of it is dead, and dead blobs give their space back where they lie (`objectd.holes`).
+closed early when some of it is dead, and dead blobs give their space back where they lie (`objectd.maintenance.hole_punch`).
 """
 
 from __future__ import annotations
@@ -22,13 +22,15 @@ import msgspec
 from core.ballot import ZERO
 from core.errors import Corrupt
 from core.limits import MIB
-from objectd import hints, rows, wire
-from objectd import record as records
+from objectd import wire
 from objectd.device import INDEX_ROOM_BYTES, LOW_BYTES, Device
-from objectd.holes import punch_dead_blobs
-from objectd.index import BAD_ROW
-from objectd.segment_rows import mark, read_known, rows_of
-from objectd.walk import Scanned
+from objectd.index import rows
+from objectd.index.interface import BAD_ROW
+from objectd.index.segment_rows import mark, read_known, rows_of
+from objectd.log import hints
+from objectd.log import record as records
+from objectd.log.segment_scanner import Scanned
+from objectd.maintenance.hole_punch import punch_dead_blobs
 
 log = logging.getLogger("ringstack.objectd")
 

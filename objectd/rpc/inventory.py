@@ -9,8 +9,9 @@ import itertools
 
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
-from objectd import rows, wire
+from objectd import wire
 from objectd.device import Device
+from objectd.index import rows
 
 _BEYOND_IDS = b"\xff" * (wire.BLOB_ID_BYTES + 2)
 

@@ -3,7 +3,7 @@
 Two implementations obey `tests/contract/test_index.py`: `LmdbIndex` and `MemoryIndex`. A write is seen
 at once by reads, and kept across a crash from the next `commit` on; a commit is all or nothing. A commit
 that fails (a full disk) takes everything since the last one back, also for reads: the caller applies it
-again from the log. The table of keys is in `objectd/rows.py`.
+again from the log. The table of keys is in `objectd/index/rows.py`.
 """
 
 from __future__ import annotations

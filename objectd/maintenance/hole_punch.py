@@ -13,10 +13,10 @@ import logging
 
 from core.errors import Corrupt
 from core.limits import KIB, MIB
-from objectd import record as records
 from objectd.device import Device
-from objectd.index import BAD_ROW
-from objectd.walk import Scanned
+from objectd.index.interface import BAD_ROW
+from objectd.log import record as records
+from objectd.log.segment_scanner import Scanned
 
 log = logging.getLogger("ringstack.objectd")
 

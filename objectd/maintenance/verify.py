@@ -11,12 +11,13 @@ from collections.abc import Iterator
 
 from core.ballot import ZERO
 from core.errors import Corrupt
-from objectd import record as records
-from objectd import rows, wire
+from objectd import wire
 from objectd.device import Device
-from objectd.index import Index
-from objectd.record import Place
-from objectd.rows import BlobRow, RegisterRow, StatsRow, Tally
+from objectd.index import rows
+from objectd.index.interface import Index
+from objectd.index.rows import BlobRow, RegisterRow, StatsRow, Tally
+from objectd.log import record as records
+from objectd.log.record import Place
 
 Found = tuple[str, str]
 SHOWN_MAX = 20

@@ -23,18 +23,20 @@ from core.limits import MIB
 from core.rpc.frame import Frame
 from core.rpc.link import Answering, FrameServer, ServerConnection
 from core.rpc.mtls import Trust
-from objectd import inventory, rows, wire
-from objectd import record as records
-from objectd.blobcalls import BlobCalls, status_of
+from objectd import wire
 from objectd.device import FULL_RESERVE_BYTES, Device
-from objectd.index import BAD_ROW
-from objectd.listing import Pager
-from objectd.pagecache import PageCache
+from objectd.index import rows
+from objectd.index.interface import BAD_ROW
+from objectd.index.listing import Pager
+from objectd.index.listing_cache import PageCache
+from objectd.index.rows import RegisterRow
+from objectd.log import record as records
 from objectd.placement import Placement
-from objectd.reclaimcalls import ReclaimCalls
-from objectd.ringcalls import RingCalls
-from objectd.rows import RegisterRow
-from objectd.sweepcalls import SweepCalls
+from objectd.rpc import inventory
+from objectd.rpc.blobs import BlobCalls, status_of
+from objectd.rpc.reclaim import ReclaimCalls
+from objectd.rpc.ring import RingCalls
+from objectd.rpc.sweep import SweepCalls
 
 log = logging.getLogger("ringstack.objectd")
 

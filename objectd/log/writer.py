@@ -20,10 +20,17 @@ from core import limits
 from core.env import Buffer, Disk, File
 from core.errors import Corrupt
 from core.reserved_space import NO_ROOM
-from objectd import record as records
-from objectd.flips import is_flipped_body
-from objectd.record import Place
-from objectd.walk import ONE_GROUP_BYTES_MAX, SCAN_BYTES, Lost, Readable, Scanned, Walk
+from objectd.log import record as records
+from objectd.log.bit_repair import is_flipped_body
+from objectd.log.record import Place
+from objectd.log.segment_scanner import (
+    ONE_GROUP_BYTES_MAX,
+    SCAN_BYTES,
+    Lost,
+    Readable,
+    Scanned,
+    Walk,
+)
 
 log = logging.getLogger("ringstack.objectd")
 

@@ -10,11 +10,12 @@ from typing import NamedTuple
 import msgspec
 
 from core.errors import Corrupt
-from objectd import record as records
-from objectd import rows, wire
+from objectd import wire
 from objectd.device import Device
-from objectd.record import HEADER_BYTES, Place
-from objectd.walk import Scanned
+from objectd.index import rows
+from objectd.log import record as records
+from objectd.log.record import HEADER_BYTES, Place
+from objectd.log.segment_scanner import Scanned
 
 INDEX_ROWS = 2000  # looked at in one turn of the loop
 

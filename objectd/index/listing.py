@@ -12,8 +12,9 @@ from collections.abc import Iterable, Iterator
 
 from core.errors import Corrupt
 from core.limits import FRAME_BYTES_MAX, MIB
-from objectd import rows, wire
-from objectd.index import BAD_ROW, Index
+from objectd import wire
+from objectd.index import rows
+from objectd.index.interface import BAD_ROW, Index
 from objectd.wire import NAME_BYTES_MAX, SUMMARY_BYTES_MAX, digest_of
 
 TOP = b"\xff" * 8  # above every UTF-8 name and every cut key that can follow

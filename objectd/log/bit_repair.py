@@ -12,8 +12,8 @@ import xxhash
 
 from core.checksum import SUM_BYTES, block_bytes_of
 from core.errors import Corrupt
-from objectd import record as records
-from objectd.record import HEADER_BYTES, RecordHeader
+from objectd.log import record as records
+from objectd.log.record import HEADER_BYTES, RecordHeader
 
 TRIED_BYTES_MAX = 20 * 1024  # of a key and head; a longer one would take seconds
 TRIED_BODY_BYTES_MAX = 8 * 1024

@@ -25,7 +25,7 @@ import xxhash
 
 from core.errors import Corrupt
 from core.real import make_directory, memory_id, write_durably
-from objectd.index import BAD_ROW, FORMAT
+from objectd.index.interface import BAD_ROW, FORMAT
 
 MAP_BYTES = 1 << 38  # address space only
 CLEAN = "clean"

@@ -14,8 +14,8 @@ from core.checksummed_json import with_sum, without_sum
 from core.env import Disk
 from core.errors import Corrupt
 from core.reserved_space import NO_ROOM
-from objectd.record import Place
-from objectd.walk import read_beside
+from objectd.log.record import Place
+from objectd.log.segment_scanner import read_beside
 
 PATH = "log/segments"
 

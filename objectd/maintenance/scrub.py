@@ -18,10 +18,10 @@ import msgspec
 
 from core.errors import Corrupt
 from core.limits import MIB
-from objectd import rows
 from objectd.device import Device
-from objectd.segment_rows import INDEX_ROWS, Known, mark, read_known, rows_of
-from objectd.walk import Scanned
+from objectd.index import rows
+from objectd.index.segment_rows import INDEX_ROWS, Known, mark, read_known, rows_of
+from objectd.log.segment_scanner import Scanned
 
 log = logging.getLogger("ringstack.objectd")
 

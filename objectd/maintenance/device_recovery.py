@@ -12,8 +12,8 @@ import logging
 from collections.abc import Awaitable, Callable
 
 from objectd.device import Device
-from objectd.scrub import Scrub
-from objectd.server import ObjectServer
+from objectd.maintenance.scrub import Scrub
+from objectd.rpc.server import ObjectServer
 
 log = logging.getLogger("ringstack.objectd")
 

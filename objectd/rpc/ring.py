@@ -16,8 +16,9 @@ from typing import Any, NamedTuple
 from core.errors import Conflict, Corrupt
 from core.rpc.frame import Frame
 from core.rpc.link import Answering, FrameServer, ServerConnection
-from objectd import rows, wire
+from objectd import wire
 from objectd.device import Device
+from objectd.index import rows
 from objectd.placement import Placement
 from objectd.state import followed_ring
 from ring.epoch import Epoch
@@ -245,7 +246,7 @@ def is_member(epoch: Epoch, device: Device, partition: int) -> bool:
 
 
 def give_up(device: Device, error: OSError) -> None:
-    """Let a device that cannot write down what it has to know count as failed: it is opened again once it takes writes (`objectd.care`)."""
+    """Let a device that cannot write down what it has to know count as failed: it is opened again once it takes writes (`objectd.maintenance.device_recovery`)."""
     log.error("%s takes part no more: %s", device.identity.name, error)
     if device.log.failed is None:
         device.log.failed = OSError(errno.EIO, f"the device could not keep its state: {error}")

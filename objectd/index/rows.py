@@ -21,8 +21,8 @@ import xxhash
 from core.ballot import ZERO
 from core.errors import Corrupt
 from objectd import wire
-from objectd.index import BAD_ROW
-from objectd.record import Place
+from objectd.index.interface import BAD_ROW
+from objectd.log.record import Place
 
 REGISTER_TABLE = b"R"
 EXPIRY_TABLE = b"E"

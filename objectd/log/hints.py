@@ -19,11 +19,11 @@ import xxhash
 
 from core.errors import Corrupt
 from core.limits import MIB
-from objectd import record as records
-from objectd import rows
-from objectd.log import DIRECTORY, Log
-from objectd.record import HEADER_BYTES, Place
-from objectd.walk import Scanned
+from objectd.index import rows
+from objectd.log import record as records
+from objectd.log.record import HEADER_BYTES, Place
+from objectd.log.segment_scanner import Scanned
+from objectd.log.writer import DIRECTORY, Log
 
 if TYPE_CHECKING:
     from objectd.device import Device

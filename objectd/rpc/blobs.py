@@ -20,12 +20,12 @@ from core.errors import Corrupt
 from core.limits import FRAME_BYTES_MAX, SUM_BLOCK_BYTES
 from core.rpc.frame import Frame
 from core.rpc.link import ServerConnection
-from objectd import record as records
 from objectd import wire
 from objectd.device import Device
-from objectd.index import BAD_ROW
-from objectd.lent import LentMemory
-from objectd.rows import BlobRow
+from objectd.index.interface import BAD_ROW
+from objectd.index.rows import BlobRow
+from objectd.log import record as records
+from objectd.rpc.shared_memory import LentMemory
 
 log = logging.getLogger("ringstack.objectd")
 

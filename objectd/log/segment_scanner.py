@@ -1,6 +1,6 @@
 """Goes through a segment from record to record, and past what is damaged.
 
-Where a record cannot be read, these are tried in turn: one bit of it is turned back (`objectd.flips`); the mark of its group says where the
+Where a record cannot be read, these are tried in turn: one bit of it is turned back (`objectd.log.bit_repair`); the mark of its group says where the
 next one begins; the next mark is searched for; in a sealed segment, the rest of its last group is lost. So damage costs what it hit and no
 more. Bytes of bodies are never searched for records: a client may have put some there. Only a mark, which nobody else can write, is looked
 for in them. A place that the disk cannot read is damage like any other.
@@ -16,9 +16,9 @@ from typing import NamedTuple
 from core import limits
 from core.env import Disk, File
 from core.errors import Corrupt
-from objectd import record as records
-from objectd.flips import mended_prefix
-from objectd.record import HEADER_BYTES, Place, RecordHeader, piece_bytes
+from objectd.log import record as records
+from objectd.log.bit_repair import mended_prefix
+from objectd.log.record import HEADER_BYTES, Place, RecordHeader, piece_bytes
 
 log = logging.getLogger("ringstack.objectd")
 

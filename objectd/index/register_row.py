@@ -4,10 +4,11 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from objectd import record as records
-from objectd import rows, wire
-from objectd.rows import RegisterRow
-from objectd.walk import Scanned
+from objectd import wire
+from objectd.index import rows
+from objectd.index.rows import RegisterRow
+from objectd.log import record as records
+from objectd.log.segment_scanner import Scanned
 
 if TYPE_CHECKING:
     from objectd.device import Device

@@ -1,0 +1,1 @@
+"""The index of a device, which is derived from its log."""

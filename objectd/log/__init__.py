@@ -1,0 +1,1 @@
+"""The append-only log of a device: records, segments and recovery."""

@@ -1,0 +1,1 @@
+"""Background work on a device: compaction, scrubbing and failure recovery."""
