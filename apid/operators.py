@@ -14,7 +14,7 @@ from core.api.app import App
 from core.api.in_process_client import LocalApps
 from core.auth.policy import Policy
 from core.installation import Config, Installation, api_url
-from proxy.store.cluster import Cluster
+from store.cluster import Cluster
 
 
 class Operators(NamedTuple):

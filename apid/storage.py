@@ -6,10 +6,10 @@ from core.env import Env
 from core.installation import Installation
 from meterd.service import BUCKETS_MAX, Account
 from proxy.access.principal import ACCOUNT_PREFIX
-from proxy.connect import connect
-from proxy.store.port import Store
-from proxy.store.record import ListQuery
-from proxy.store.verbs import ClusterStore
+from store.cluster_store import ClusterStore
+from store.connect import connect
+from store.contract import Store
+from store.record import ListQuery
 from volume.library import volumes_on
 from volume.port import Volumes
 

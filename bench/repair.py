@@ -29,18 +29,18 @@ from objectd.device import Device, DeviceIdentity
 from objectd.index.lmdb import LmdbIndex
 from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer
-from proxy.repair.agent import Agent, one_pass
-from proxy.repair.pace import Pace
-from proxy.repair.plan import piece_work, range_work
-from proxy.repair.tables import fetch_all
-from proxy.store.cluster import Cluster
-from proxy.store.verbs import ClusterStore
 from ring.build import build
 from ring.device import Device as RingDevice
 from ring.draft import Draft
 from ring.epoch import Epoch
 from ring.policy import Policy
 from ring.settings import Settings
+from store.cluster import Cluster
+from store.cluster_store import ClusterStore
+from store.repair.agent import Agent, one_pass
+from store.repair.plan import piece_work, range_work
+from store.repair.tables import fetch_all
+from store.repair.throttle import Pace
 
 KEY = b"k" * 32
 NODES = 5

@@ -18,8 +18,8 @@ from core.observability.metrics import Metrics
 from core.real import RealEnv, make_directory, write_durably
 from core.rpc.mtls import Trust
 from core.runtime import daemon
-from proxy.connect import connect
-from proxy.store.verbs import ClusterStore
+from store.cluster_store import ClusterStore
+from store.connect import connect
 from volume.library import volumes_on
 from volume.port import BLOCK_STORAGE
 

@@ -17,10 +17,10 @@ from core.auth import keyring
 from core.errors import Conflict
 from core.installation import Installation
 from core.real import RealEnv
-from proxy.encryption.master import KEPT_MAX, FileMasters, NamedKey, StoredKeys
-from proxy.encryption.seal import DEFAULT
-from proxy.store.cluster import Cluster
-from proxy.store.verbs import ClusterStore
+from proxy.encryption.envelope import DEFAULT
+from proxy.encryption.master_keys import KEPT_MAX, FileMasters, NamedKey, StoredKeys
+from store.cluster import Cluster
+from store.cluster_store import ClusterStore
 
 T = TypeVar("T")
 

@@ -18,8 +18,8 @@ from meterd.collection.chain import Chain, Finding
 from meterd.collection.settings import FILE, load, shown
 from meterd.metrics.times import instant_ns, instant_text
 from meterd.store.batches import RingBatches
-from proxy.store.cluster import Cluster
-from proxy.store.verbs import ClusterStore
+from store.cluster import Cluster
+from store.cluster_store import ClusterStore
 
 SHOWN_MAX = 50  # findings of a node
 

@@ -22,10 +22,10 @@ from core.duration import duration
 from core.errors import Unavailable
 from core.installation import Installation
 from core.real import RealEnv
-from proxy.connect import connect
-from proxy.store.cluster import Cluster
 from ring.goal import Goal
 from ring.store import RingStore
+from store.cluster import Cluster
+from store.connect import connect
 
 T = TypeVar("T")
 LINKS_UP_S = 3.0

@@ -18,8 +18,8 @@ from core.installation import Installation
 from core.limits import MIB
 from core.real import RealEnv
 from objectd import wire
-from proxy.connect import connect
-from proxy.store.cluster import Target
+from store.cluster import Target
+from store.connect import connect
 
 POLL_S = 0.3
 ANSWER_S = 5.0

@@ -13,11 +13,11 @@ from cli.options import data_option, json_option
 from core.errors import Unavailable
 from core.installation import Installation
 from core.real import RealEnv
-from proxy.connect import connect
-from proxy.repair.pace import Pace
-from proxy.sweep.agent import RATE_BYTES_S
-from proxy.sweep.orphans import Orphans, Swept
-from proxy.sweep.tombstones import Reclaimed, Tombstones
+from store.connect import connect
+from store.repair.throttle import Pace
+from store.sweep.agent import RATE_BYTES_S
+from store.sweep.orphans import Orphans, Swept
+from store.sweep.tombstones import Reclaimed, Tombstones
 
 ANSWER_S = 10.0
 

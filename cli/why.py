@@ -28,8 +28,8 @@ from core.errors import Conflict, NotFound
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
-from proxy.store.record import ObjectName
 from ring.store import RingStore
+from store.record import ObjectName
 
 
 @click.group()

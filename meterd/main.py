@@ -19,10 +19,10 @@ from core.runtime import daemon
 from meterd.calls import Calls
 from meterd.contract import Measures
 from meterd.store import ACCOUNT
-from proxy.connect import connect
-from proxy.store.cluster import Cluster
-from proxy.store.record import ListQuery
-from proxy.store.verbs import ClusterStore
+from store.cluster import Cluster
+from store.cluster_store import ClusterStore
+from store.connect import connect
+from store.record import ListQuery
 
 if TYPE_CHECKING:
     from meterd.store.batches import RingBatches

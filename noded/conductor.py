@@ -7,10 +7,10 @@ import logging
 
 from core.env import Env
 from core.errors import Corrupt, RingstackError
-from proxy.rebalance.conductor import Conductor, Progress
-from proxy.repair.agent import Agent
 from ring.epoch import Epoch
 from ring.store import RingStore
+from store.rebalance.conductor import Conductor, Progress
+from store.repair.agent import Agent
 
 log = logging.getLogger("ringstack.rebalance")
 

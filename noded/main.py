@@ -25,15 +25,15 @@ from noded.conductor import RingFiles, conduct, follow_throttle
 from noded.scraping import scrape_for_ever
 from noded.server import NodeServer
 from noded.spread import Spread
-from proxy.connect import connect
-from proxy.rebalance.conductor import Conductor
-from proxy.repair.agent import Agent
 from proxy.s3 import storage_class
 from proxy.s3.expiration import Expiration
-from proxy.store.verbs import ClusterStore
-from proxy.sweep import agent as sweep
 from ring.epoch import Epoch
 from ring.store import RingStore
+from store.cluster_store import ClusterStore
+from store.connect import connect
+from store.rebalance.conductor import Conductor
+from store.repair.agent import Agent
+from store.sweep import agent as sweep
 
 log = logging.getLogger("ringstack.noded")
 

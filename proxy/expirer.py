@@ -3,7 +3,7 @@
 Reads already treat them as gone; this makes listings and statistics agree and gives their space back. It
 works on registers, so it needs no names: devices tell what has expired, and each is replaced by a
 tombstone on the condition that it is still the expired version. So it also ends the waiting of replaced blobs that a
-proxy has written down (`proxy.store.reaper`), finishes the deletion of containers and removes parts without an upload (`proxy.store.purge`).
+proxy has written down (`store.reaper`), finishes the deletion of containers and removes parts without an upload (`store.purge`).
 """
 
 from __future__ import annotations
@@ -14,12 +14,12 @@ import logging
 from core.errors import PreconditionFailed, RingstackError, Stale, Unavailable
 from core.jump_safe_clock import SECOND_US
 from objectd import wire
-from proxy.store import names
-from proxy.store.cluster import Cluster, Target
-from proxy.store.purge import DELETED_RANGE
-from proxy.store.reaper import RETIRED_RANGE
-from proxy.store.registers import Register
-from proxy.store.verbs import ClusterStore
+from store import names
+from store.cluster import Cluster, Target
+from store.cluster_store import ClusterStore
+from store.purge import DELETED_RANGE
+from store.reaper import RETIRED_RANGE
+from store.registers import Register
 
 log = logging.getLogger("ringstack.expirer")
 

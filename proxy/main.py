@@ -26,20 +26,20 @@ from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
 from core.runtime import daemon
 from proxy import expirer
-from proxy.archiving import ArchivingStore
-from proxy.connect import connect
-from proxy.encryption.default import Default
-from proxy.encryption.master import FileMasters, StoredKeys
+from proxy.archiving_store import ArchivingStore
+from proxy.authenticator import LinkGate
+from proxy.encryption.bucket_default import Default
+from proxy.encryption.master_keys import FileMasters, StoredKeys
 from proxy.encryption.store import EncryptedStore
-from proxy.front import Front
-from proxy.gate import LinkGate
-from proxy.relay import Relay
+from proxy.iam_relay import Relay
+from proxy.router import Front
 from proxy.s3 import storage_class
-from proxy.s3.front import S3Front
-from proxy.store.containers import CACHE_S
-from proxy.store.port import Store
-from proxy.store.verbs import ClusterStore
-from proxy.swift.front import SwiftFront
+from proxy.s3.app import S3Front
+from proxy.swift.app import SwiftFront
+from store.cluster_store import ClusterStore
+from store.connect import connect
+from store.containers import CACHE_S
+from store.contract import Store
 
 CONNECT_S = 3.0  # for devices that may be down; requests then go round them
 FLUSH_S = 2.0  # how long a stop may wait until replaced blobs are written down

@@ -12,8 +12,8 @@ from collections.abc import Mapping
 from types import MappingProxyType
 
 from core.errors import Refused
-from proxy.store.port import Store
-from proxy.store.record import AccountInfo, ListQuery
+from store.contract import Store
+from store.record import AccountInfo, ListQuery
 
 FREE_US = 1_000_000
 REMEMBERED_MAX = 10_000

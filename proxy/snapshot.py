@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from core.errors import NotFound
-from proxy.store.port import Store
-from proxy.store.record import Found, ObjectName
+from store.contract import Store
+from store.record import Found, ObjectName
 
 
 class Snapshot:

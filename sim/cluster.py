@@ -6,16 +6,6 @@ import asyncio
 import random
 from collections.abc import Callable
 
-from proxy.rebalance.conductor import Conductor, Progress, conduct
-from proxy.repair.agent import Done, heal, one_pass
-from proxy.repair.pace import Pace
-from proxy.repair.registers import Compared
-from proxy.store.cluster import Cluster
-from proxy.store.registers import Registers
-from proxy.store.verbs import ClusterStore
-from proxy.store.versions import LONG_BYTES
-from proxy.sweep.orphans import Orphans, Swept
-from proxy.sweep.tombstones import Reclaimed, Tombstones
 from ring.build import build, next_epoch
 from ring.device import Device as RingDevice
 from ring.draft import COPIES, Draft
@@ -36,6 +26,16 @@ from sim.storage import (
     ObjectNode,
     ObjectProcess,
 )
+from store.cluster import Cluster
+from store.cluster_store import ClusterStore
+from store.rebalance.conductor import Conductor, Progress, conduct
+from store.registers import Registers
+from store.repair.agent import Done, heal, one_pass
+from store.repair.registers import Compared
+from store.repair.throttle import Pace
+from store.sweep.orphans import Orphans, Swept
+from store.sweep.tombstones import Reclaimed, Tombstones
+from store.versions import LONG_BYTES
 
 REPAIR_S = 1.0
 SWEEP_S = 0.7

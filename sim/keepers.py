@@ -12,16 +12,16 @@ from typing import Any
 
 from core.errors import NotFound, Refused, RingstackError
 from proxy.s3 import expiration, lifecycle
-from proxy.store import lock
-from proxy.store.record import Draft, ListQuery, ObjectName
-from proxy.store.verbs import ClusterStore
-from proxy.store.versions import ATTRIBUTE, ENABLED
 from sim import history as h
 from sim.cluster import SimCluster
 from sim.env import EPOCH_US, SimEnv
 from sim.history import History, Operation
 from sim.versions import ENABLE, LIST, LOCKED, MARKER, NEWER_KEPT, REMOVE
 from sim.workload import ACCOUNT, OPERATION_TIMEOUT_S, Wrong, pieces
+from store import object_lock
+from store.cluster_store import ClusterStore
+from store.record import Draft, ListQuery, ObjectName
+from store.versions import ATTRIBUTE, ENABLED
 
 CONTAINER = "versions"
 KEYS = tuple(ObjectName(ACCOUNT, CONTAINER, f"kept{number}") for number in range(2))
@@ -31,7 +31,7 @@ SIZES = (40, 600, 9000, 30_000)
 LOCKED_EVERY = 3
 LEAP_EVERY, LEAP_US = (
     4,
-    3 * 365 * lock.DAY_US,
+    3 * 365 * object_lock.DAY_US,
 )  # in one of so many operations the proxy's clock is wrong
 RULE = lifecycle.Rule("old", enabled=True, noncurrent_days=1, noncurrent_kept=NEWER_KEPT)
 RULE_DAY_US = 200_000
@@ -127,8 +127,8 @@ class Keeper:
             locks: dict[str, str] = {}
             if self._knows_versions() and not self._rng.randrange(LOCKED_EVERY):
                 operation.expected = LOCKED
-                until_us = EPOCH_US + 365 * lock.DAY_US
-                locks = lock.retention(lock.COMPLIANCE, until_us)
+                until_us = EPOCH_US + 365 * object_lock.DAY_US
+                locks = object_lock.retention(object_lock.COMPLIANCE, until_us)
             draft = Draft("a/b", locks)
             found = await store.put_object(key, pieces(body), lambda _: draft)
             if found.record.version_id:

@@ -27,15 +27,15 @@ from core.real import RealEnv
 from core.rpc.membership import Member
 from core.rpc.mtls import Trust
 from noded import authority, keeper, token, wire
-from proxy.repair.plan import piece_work, range_work
-from proxy.repair.tables import fetch_all
-from proxy.store.cluster import Cluster
 from ring.draft import Draft
 from ring.policy import Policy
 from ring.settings import Settings
 from ring.store import RingStore
 from sim.live_network import Network
 from sim.live_node import API_PORT, OBJECT_PORT, LiveNode
+from store.cluster import Cluster
+from store.repair.plan import piece_work, range_work
+from store.repair.tables import fetch_all
 
 PART_POWER = 8
 LINK_S = 5.0

@@ -8,11 +8,11 @@ from collections.abc import Coroutine
 from typing import Any
 
 from core.errors import RingstackError
-from proxy.store.record import STORAGE_CLASS, ListQuery, ObjectName
-from proxy.store.verbs import ClusterStore
 from sim import keepers
 from sim.cluster import SimCluster
 from sim.workload import ACCOUNT, OPERATION_TIMEOUT_S
+from store.cluster_store import ClusterStore
+from store.record import STORAGE_CLASS, ListQuery, ObjectName
 
 MOVES = 60
 

@@ -23,11 +23,6 @@ from core.errors import NotFound, RingstackError, Unavailable
 from objectd import wire
 from objectd.device import Device
 from objectd.index import rows
-from proxy.store import names
-from proxy.store.record import ListQuery, ObjectName
-from proxy.store.verbs import ClusterStore
-from proxy.store.versions import LONG_BYTES
-from proxy.sweep.tombstones import EVERYTHING
 from ring.draft import COPIES
 from sim import history as h
 from sim import keepers, linear, versions
@@ -39,6 +34,11 @@ from sim.moves import Mover
 from sim.nemesis import Nemesis
 from sim.uploads import Uploader
 from sim.workload import ACCOUNT, CONTAINERS, Client, Wrong, make_keys, read_etag
+from store import names
+from store.cluster_store import ClusterStore
+from store.record import ListQuery, ObjectName
+from store.sweep.tombstones import EVERYTHING
+from store.versions import LONG_BYTES
 
 CLIENTS = 5
 OPERATIONS = 30

@@ -14,18 +14,18 @@ from typing import Any
 
 from core.env import Env
 from core.http.server import Body, Response
-from proxy.identity import Identity
+from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.s3 import complete, multipart
 from proxy.s3.call import Call
 from proxy.s3.route import Target
 from proxy.s3.sigv4 import UNSIGNED_PAYLOAD, Scope, Signed, Verified
 from proxy.s3.xml import parse
-from proxy.store.port import Store
-from proxy.store.record import ObjectName
 from sim import history as h
 from sim.cluster import ProxyNode, SimCluster
 from sim.history import History
+from store.contract import Store
+from store.record import ObjectName
 
 PATIENCE_S = (0.003, 0.02, 0.3, 2.0)  # after which the client asks again
 TRIES = 4

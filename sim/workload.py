@@ -9,13 +9,13 @@ from collections.abc import AsyncIterator
 
 from core.errors import NotFound, PreconditionFailed, Refused, RingstackError
 from core.limits import STRIPE_BYTES
-from proxy.store.port import Check
-from proxy.store.record import BodyDigest, Draft, ListQuery, ObjectName, ObjectRecord
-from proxy.store.verbs import ClusterStore
 from sim import history as h
 from sim.cluster import SimCluster
 from sim.history import History, Operation
 from sim.uploads import joined_etag
+from store.cluster_store import ClusterStore
+from store.contract import Check
+from store.record import BodyDigest, Draft, ListQuery, ObjectName, ObjectRecord
 
 ACCOUNT = "AUTH_sim"
 CONTAINERS = ("plain", "coded")

@@ -18,12 +18,12 @@ from core.errors import Unavailable
 from core.http.server import Request
 from core.observability.metrics import Metrics
 from core.rpc.service_server import whole
-from proxy.encryption.master import FixedMasters, StoredKeys
+from proxy.authenticator import LinkGate
+from proxy.encryption.master_keys import FixedMasters, StoredKeys
 from proxy.encryption.store import EncryptedStore
-from proxy.front import Front
-from proxy.gate import LinkGate
-from proxy.s3.front import S3Front
-from proxy.swift.front import SwiftFront
+from proxy.router import Front
+from proxy.s3.app import S3Front
+from proxy.swift.app import SwiftFront
 from ring.policy import Policy
 from sim.plane.site import SilentLog
 from tests.model.memory_store import MemoryStore
@@ -32,7 +32,7 @@ POLICIES = (Policy(0, "gold", "replicated", replicas=3, is_default=True),)
 
 
 class DirectLink:
-    """What `proxy.gate.LinkGate` asks of `core.auth.identity_client.IdentityLink`, of the identity service in the same process."""
+    """What `proxy.authenticator.LinkGate` asks of `core.auth.identity_client.IdentityLink`, of the identity service in the same process."""
 
     def __init__(self, authority: Authority) -> None:
         self._verifier = Authenticator(authority.env, authority.keyring, authority.revoked)

@@ -7,12 +7,12 @@ from typing import Any
 import msgspec
 
 from core.env import Env
-from proxy.encryption.default import Default
-from proxy.encryption.master import FixedMasters, StoredKeys
-from proxy.encryption.seal import ATTRIBUTE
+from proxy.encryption.bucket_default import Default
+from proxy.encryption.envelope import ATTRIBUTE
+from proxy.encryption.master_keys import FixedMasters, StoredKeys
 from proxy.encryption.store import EncryptedStore
-from proxy.store.port import Store
-from proxy.store.record import Found
+from store.contract import Store
+from store.record import Found
 
 
 def encrypted(store: Store, env: Env, default: Default | None = None) -> EncryptedStore:

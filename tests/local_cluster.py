@@ -10,14 +10,14 @@ from objectd.device import Device, DeviceIdentity
 from objectd.index.lmdb import LmdbIndex
 from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer
-from proxy.store.cluster import Cluster
-from proxy.store.verbs import ClusterStore
 from ring import build
 from ring.device import Device as RingDevice
 from ring.draft import Draft
 from ring.epoch import Epoch
 from ring.policy import Policy
 from ring.settings import Settings
+from store.cluster import Cluster
+from store.cluster_store import ClusterStore
 
 KEY = b"k" * 32
 POLICIES = (

@@ -9,7 +9,7 @@ from core.api.client import Reply
 from core.env import Env
 from core.http.message import Request
 from core.rpc.service_server import whole
-from proxy.swift.front import SwiftFront
+from proxy.swift.app import SwiftFront
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
 from tests.static_gate import Claims, RootCredentials, StaticGate, seal

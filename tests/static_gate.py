@@ -11,8 +11,8 @@ from core.auth.token import NONCE_BYTES, key_of, unseal
 from core.auth.token import seal as seal_bearer
 from core.env import Env
 from core.errors import Refused, Unavailable
-from proxy.gate import Login
-from proxy.identity import AccessKey, Identity
+from proxy.authenticator import Login
+from proxy.caller import AccessKey, Identity
 
 TOKEN_LIFE_US = 86_400_000_000
 

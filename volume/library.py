@@ -14,7 +14,7 @@ from pathlib import Path
 
 from core.env import Env
 from core.errors import Conflict, Corrupt, NotFound, PreconditionFailed, Refused, UnknownOutcome
-from proxy.store.port import Store
+from store.contract import Store
 from volume import removal
 from volume.branch import BranchTable, Row
 from volume.cipher import BlockCipher

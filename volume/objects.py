@@ -13,8 +13,8 @@ import xxhash
 
 from core.env import Buffer
 from core.errors import NotFound, PreconditionFailed, UnknownOutcome
-from proxy.store.port import Near, Store
-from proxy.store.record import BodyDigest, Draft, Found, ListQuery, ObjectName, ObjectRecord
+from store.contract import Near, Store
+from store.record import BodyDigest, Draft, Found, ListQuery, ObjectName, ObjectRecord
 
 ACCOUNT = ".volumes"
 DATA_MARK = "data"  # of an entry of a log, whose names one attachment adds in order
@@ -102,7 +102,7 @@ class Objects(Protocol):
 
 
 class StoreObjects:
-    """Objects on `proxy.store`, in an account that no dialect can name: whatever else is kept as volumes are has its own."""
+    """Objects on `store`, in an account that no dialect can name: whatever else is kept as volumes are has its own."""
 
     def __init__(self, store: Store, account: str = ACCOUNT) -> None:
         self._store = store

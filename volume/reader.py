@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from core.env import Buffer
 from core.errors import NotFound
-from proxy.store.port import Near
+from store.contract import Near
 from volume.branch import BranchTable, Row, entry_name
 from volume.entry import Entry
 from volume.objects import DATA_MARK, Objects, Piece

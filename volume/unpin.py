@@ -10,7 +10,7 @@ from __future__ import annotations
 import logging
 
 from core.errors import NotFound, PreconditionFailed, RingstackError, UnknownOutcome
-from proxy.store.concurrent import each
+from store.concurrent import each
 from volume.branch import entry_name
 from volume.ledger import Held
 from volume.port import BLOCK_BYTES

@@ -19,7 +19,7 @@ from core.errors import Refused
 from core.sql.database import Connection
 from core.sql.rows import Row
 from proxy.access import policy
-from proxy.access.personal import joined
+from proxy.access.identity_policy import joined
 
 ITEMS_MAX = 1000
 ITEMS = 100

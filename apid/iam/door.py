@@ -1,7 +1,7 @@
 """Who comes in to IAM and STS: signers with an access key, lasting or temporary.
 
 A program that knows only the address of the object store sends its request there, and it is passed on over the line between the cloud's
-own processes (`proxy.relay`). What was signed is then what the object store got.
+own processes (`proxy.iam_relay`). What was signed is then what the object store got.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from core.auth.identity import Identity
 from core.errors import Refused
 from core.http.server import Request
 from core.rpc.service_server import caller_of
-from proxy.relay import ORIGIN, Origin
+from proxy.iam_relay import ORIGIN, Origin
 
 FORM_BYTES_MAX = 256 * 1024
 HOLDER = "holder"  # in a request's context: all that is known of who signed it

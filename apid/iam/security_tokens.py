@@ -20,10 +20,10 @@ from core.errors import Refused
 from core.sql import rows
 from core.sql.rows import Row
 from proxy.access.decision import context_of
-from proxy.access.personal import may_assume
+from proxy.access.identity_policy import may_assume
 from proxy.access.policy import Policy, parse_identity, parse_trust
 from proxy.access.principal import ACCOUNT_PREFIX, Principal
-from proxy.identity import Holder, caller_of
+from proxy.caller import Holder, caller_of
 
 SESSION_NAME = re.compile(r"[\w+=,.@-]{2,64}", re.ASCII)
 EXTERNAL_ID = re.compile(r"[\w+=,.@:/-]{2,1224}", re.ASCII)

@@ -13,7 +13,7 @@ from apid.operate.why_object import explain
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from proxy.store.record import ObjectName
+from store.record import ObjectName
 
 
 class CloudApi:

@@ -7,13 +7,13 @@ from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from objectd.wire import DeviceStatus
-from proxy.rebalance.measure import State
-from proxy.repair.plan import Table
-from proxy.store.layout import layouts_of
 from ring.device import Device
 from ring.epoch import Epoch
 from ring.moves import Move
 from ring.plan import ReplicaBytes
+from store.layout import layouts_of
+from store.rebalance.measure import State
+from store.repair.plan import Table
 
 Steps = frozenset[
     tuple[int, int, int]
@@ -26,7 +26,7 @@ class Live(NamedTuple):
     epoch: Epoch
     tables: Mapping[int, Table]
     state: State
-    doubts: Mapping[int, int]  # as `proxy.repair.relearn` tells them
+    doubts: Mapping[int, int]  # as `store.repair.resync` tells them
     statuses: Mapping[int, DeviceStatus] = MappingProxyType({})
     repair_bytes_s: float = 0.0
 

@@ -10,16 +10,16 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from apid.operate.live import Live, Stand, Steps, Voices, bytes_of_moves
-from proxy.rebalance.estimate import Estimate
-from proxy.rebalance.measure import measure, movement
-from proxy.repair.plan import Table
-from proxy.repair.relearn import doubts_of
-from proxy.repair.tables import fetch_all
-from proxy.store.cluster import Cluster
-from proxy.store.statuses import statuses_of
 from ring.epoch import Epoch
 from ring.goal import Goal
 from ring.store import RingStore
+from store.cluster import Cluster
+from store.rebalance.estimate import Estimate
+from store.rebalance.measure import measure, movement
+from store.repair.plan import Table
+from store.repair.resync import doubts_of
+from store.repair.tables import fetch_all
+from store.statuses import statuses_of
 
 TIMED_S = 2.0
 

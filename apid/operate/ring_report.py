@@ -8,9 +8,9 @@ from typing import Any, NamedTuple
 
 from apid.operate.live import Live, Steps, health
 from objectd.wire import DeviceStatus
-from proxy.rebalance.measure import Copies
 from ring.device import Device
 from ring.epoch import Epoch
+from store.rebalance.measure import Copies
 
 SLICES_MAX = 1024
 FEW_SHARE = 32

@@ -29,10 +29,10 @@ from core.auth.service_token import SERVICE
 from core.env import Env
 from core.errors import Conflict, NotFound, RingstackError, Unavailable
 from core.installation import Installation
-from proxy.rebalance.measure import arriving
-from proxy.store.cluster import Cluster
 from ring.goal import Goal
 from ring.store import RingStore
+from store.cluster import Cluster
+from store.rebalance.measure import arriving
 
 log = logging.getLogger("ringstack.operate")
 

@@ -7,13 +7,13 @@ from typing import Any, NamedTuple
 
 from core.errors import NotFound, RingstackError
 from objectd import wire
-from proxy.repair.peers import ask
-from proxy.store import names
-from proxy.store.cluster import Cluster, Placement, Target
-from proxy.store.layout import layout_of
-from proxy.store.record import Extent, ObjectName
-from proxy.store.verbs import ClusterStore
 from ring.device import Device
+from store import names
+from store.cluster import Cluster, Placement, Target
+from store.cluster_store import ClusterStore
+from store.layout import layout_of
+from store.record import Extent, ObjectName
+from store.repair.peers import ask
 
 ANSWER_S = 3.0
 BLOBS_SHOWN_MAX = 20

@@ -24,10 +24,10 @@ from core.errors import Corrupt, RingstackError, Unavailable
 from core.rpc.frame import Frame
 from objectd import wire
 from objectd.index import rows
-from proxy.repair.peers import answer, ask
-from proxy.store import names
-from proxy.store.cluster import Cluster, Target
-from proxy.store.record import Extent
+from store import names
+from store.cluster import Cluster, Target
+from store.record import Extent
+from store.repair.peers import answer, ask
 
 PAGE = 2_000
 TRIES = 4

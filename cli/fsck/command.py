@@ -25,8 +25,8 @@ from core.installation import Installation
 from core.real import RealEnv
 from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer
-from proxy.connect import connect
-from proxy.store.cluster import Cluster
+from store.cluster import Cluster
+from store.connect import connect
 
 ANSWER_S = 10.0
 MIB = 1024 * 1024

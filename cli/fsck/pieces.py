@@ -8,9 +8,9 @@ from typing import NamedTuple
 import msgspec
 
 from cli.fsck.findings import Finding
-from proxy.store.layout import layout_of
-from proxy.store.record import Extent
 from ring.policy import Policy
+from store.layout import layout_of
+from store.record import Extent
 
 
 class Pieces(msgspec.Struct, gc=False):

@@ -9,7 +9,7 @@ from cli.fsck.findings import Finding
 from core.ballot import ZERO
 from objectd import wire
 from objectd.index import rows
-from proxy.store.majority import Majority
+from store.majority import Majority
 
 NAMES_SHOWN = 3
 

@@ -22,8 +22,8 @@ from core.env import Env
 from core.errors import Corrupt, NotFound, PreconditionFailed, RingstackError
 from core.telemetry.batches import digest
 from meterd.contract import SignedBatch
-from proxy.store.concurrent import each
-from proxy.store.port import Store
+from store.concurrent import each
+from store.contract import Store
 from volume.objects import StoreObjects
 
 log = logging.getLogger("ringstack.meter")

@@ -23,7 +23,7 @@ from meterd.store import manifest as manifests
 from meterd.store.entry import Arrived, Entry
 from meterd.store.head import Head, Recent, recent_of
 from meterd.store.manifest import Manifest, Run
-from proxy.store.concurrent import each
+from store.concurrent import each
 from volume.objects import DATA_MARK, Objects, Piece
 
 log = logging.getLogger("ringstack.meter")

@@ -18,7 +18,7 @@ from meterd.store.journal import Journal, View
 from meterd.store.merging import grouped, joined
 from meterd.store.reader import Located, Reader, Reference, decoded
 from meterd.store.upkeep import HEAD_POINTS_MAX, Upkeep
-from proxy.store.port import Store
+from store.contract import Store
 from volume.objects import StoreObjects
 
 READ_POINTS_MAX = 5_000_000  # in one answer: 80 MB

@@ -17,7 +17,7 @@ from meterd.points import Series
 from meterd.store.block import Chunk, Column, Index, Row, series_of
 from meterd.store.journal import ROOM
 from meterd.store.manifest import Place, Run
-from proxy.store.concurrent import each
+from store.concurrent import each
 from volume.objects import Objects, Piece
 
 INDEX_BYTES_MAX = 16 * MIB

@@ -19,7 +19,7 @@ from meterd.store.journal import LOG, ROOM, Journal, entry_name
 from meterd.store.manifest import Manifest, Place, Run
 from meterd.store.merging import Part, add_head, add_part, grouped, merge_from, parts_of
 from meterd.store.reader import Columns, Located, Reader, Reference, decoded
-from proxy.store.concurrent import each
+from store.concurrent import each
 from volume.objects import Objects
 
 log = logging.getLogger("ringstack.meter")

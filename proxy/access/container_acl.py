@@ -11,7 +11,7 @@ import re
 from collections.abc import Collection
 from urllib.parse import urlsplit
 
-from proxy.identity import Identity
+from proxy.caller import Identity
 
 READ, WRITE = "swift:read", "swift:write"  # attributes of a container
 DEFAULT_DOMAIN = "default"

@@ -15,13 +15,13 @@ from typing import NamedTuple
 from urllib.parse import parse_qsl
 
 from core.errors import RingstackError
-from proxy.access import acl, ownership, personal, policy
+from proxy.access import acl, identity_policy, ownership, policy
 from proxy.access.actions import ACTIONS, OBJECT, reads
 from proxy.access.condition import OBJECT_TAG, of_tags
 from proxy.access.ownership import FOREIGN_ATTRIBUTE
 from proxy.access.policy import Policy
 from proxy.access.principal import Principal, project_of
-from proxy.access.public_block import block_of
+from proxy.access.public_access_block import block_of
 
 TAGS_ATTRIBUTE = "s3:tags"
 POLICY_ACTIONS = frozenset({"s3:GetBucketPolicy", "s3:PutBucketPolicy", "s3:DeleteBucketPolicy"})
@@ -127,7 +127,7 @@ def _by_person(
 ) -> _Finding:
     """What the principal's own policies say, and then whoever else has a say."""
     context = _context(question, object_)
-    found = personal.ask(question.principal, question.action, _target(question), context)
+    found = identity_policy.ask(question.principal, question.action, _target(question), context)
     if found.denying:
         text = f"{found.denying} of the caller's own policies denies it"
         return _Finding(Verdict(False, text, final=True), not found.reads_tags)

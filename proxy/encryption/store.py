@@ -1,4 +1,4 @@
-"""A store whose bodies are encrypted: everything above it reads and writes plain text (implements `proxy.store.port.Store`).
+"""A store whose bodies are encrypted: everything above it reads and writes plain text (implements `store.contract.Store`).
 
 What is encrypted, and with what, is asked for by a request (`for_request`) or by the container. Records tell sizes of the plain text, and
 what they were sealed with stays with them, whoever changes their metadata. A copy is never less protected than its source. Objects of a
@@ -15,7 +15,8 @@ import msgspec
 
 from core.env import Buffer, Env
 from core.errors import Corrupt, Refused
-from proxy.encryption import chunks, seal
+from proxy.encryption import chunks, envelope
+from proxy.encryption.bucket_default import Default, default_of
 from proxy.encryption.chunks import (
     DATA_KEY_BYTES,
     SALT_BYTES,
@@ -24,13 +25,12 @@ from proxy.encryption.chunks import (
     Piece,
     layout_of,
 )
-from proxy.encryption.default import Default, default_of
-from proxy.encryption.master import Keys, Masters, NamedKeys, keys_of
-from proxy.encryption.seal import AES256, CUSTOMER, KMS, DataKey, Method, Seal, seal_of
-from proxy.encryption.writing import Writing
-from proxy.store.decision import source_changed, unchanged
-from proxy.store.port import Change, Check, Finish, Near, Store
-from proxy.store.record import (
+from proxy.encryption.encrypting_stream import Writing
+from proxy.encryption.envelope import AES256, CUSTOMER, KMS, DataKey, Method, Seal, seal_of
+from proxy.encryption.master_keys import Keys, Masters, NamedKeys, keys_of
+from store.contract import Change, Check, Finish, Near, Store
+from store.decision import source_changed, unchanged
+from store.record import (
     PARTS,
     UPLOADS,
     BodyDigest,
@@ -159,7 +159,7 @@ class EncryptedStore:
         """What a master key seals of an object's key."""
         if method.kind != CUSTOMER:
             return key.packed
-        return seal.wrap(method.customer_key, key.packed, _own(where), self._salt())
+        return envelope.wrap(method.customer_key, key.packed, _own(where), self._salt())
 
     def _sealed(
         self, keys: Keys, where: ObjectName, method: Method, secret: bytes, layout: Layout
@@ -171,21 +171,21 @@ class EncryptedStore:
             new = Seal(*told, b"", b"", layout)
             bound = new.bound(where)
             master, sealed = keys.seal(secret, bound, self._salt())
-            hidden = seal.telling(wanted) if method.is_opaque else {}
+            hidden = envelope.telling(wanted) if method.is_opaque else {}
             kept = b""
             if hidden:
                 packed = msgspec.msgpack.encode(hidden)
-                _, kept = keys.seal(packed, bound + seal.HIDDEN, self._salt())
+                _, kept = keys.seal(packed, bound + envelope.HIDDEN, self._salt())
             new = msgspec.structs.replace(new, master=master, sealed=sealed, hidden=kept)
             shown = {name: value for name, value in wanted.items() if name not in hidden}
-            return {**shown, seal.ATTRIBUTE: seal.attribute_of(new)}
+            return {**shown, envelope.ATTRIBUTE: envelope.attribute_of(new)}
 
         return attributes_of
 
     async def _hidden(self, where: ObjectName, sealed: Seal) -> dict[str, str]:
         """Attributes that are told to those only who have the store's keys."""
         keys = await self._keys(sealed.method)
-        packed = keys.open(sealed.master, sealed.hidden, sealed.bound(where) + seal.HIDDEN)
+        packed = keys.open(sealed.master, sealed.hidden, sealed.bound(where) + envelope.HIDDEN)
         return msgspec.msgpack.decode(packed, type=dict[str, str])
 
     async def _secret(self, where: ObjectName, sealed: Seal) -> bytes:
@@ -199,11 +199,11 @@ class EncryptedStore:
         if sealed.kind == CUSTOMER:
             if not customer_key:
                 raise key_required()
-            opened = seal.unwrap(customer_key, secret, _own(where))
+            opened = envelope.unwrap(customer_key, secret, _own(where))
             if opened is None:
                 raise Refused("WrongCustomerKey", "The object was stored with another key.")
             secret = opened
-        return seal.data_key(secret)
+        return envelope.data_key(secret)
 
     async def check_key(self, found: Found) -> None:
         """See that this request can read an object. Raises as `_data_key`."""
@@ -217,14 +217,14 @@ class EncryptedStore:
         if sealed is None or method is None:
             return False
         secret = await self._secret(upload.where, sealed)
-        return seal.unwrap(method.customer_key, secret, _own(upload.where)) is not None
+        return envelope.unwrap(method.customer_key, secret, _own(upload.where)) is not None
 
     # -- reading -------------------------------------------------------------------------------
 
     async def get_object(self, where: ObjectName, *, version_id: bytes | None = None) -> Found:
         """See the port."""
         found = await self._store.get_object(where, version_id=version_id)
-        if seal.ATTRIBUTE not in found.record.attributes:
+        if envelope.ATTRIBUTE not in found.record.attributes:
             return found
         return await self._plain(found, is_read=self._shows_md5)
 
@@ -310,13 +310,13 @@ class EncryptedStore:
 
     def near(self, found: Found) -> Near | None:
         """See the port: nothing encrypted lies in memory as it reads."""
-        if seal.ATTRIBUTE in found.record.attributes:
+        if envelope.ATTRIBUTE in found.record.attributes:
             return None
         return self._store.near(found)
 
     async def read_stretches(self, wanted: Sequence[tuple[Found, int, int]]) -> list[Buffer | None]:
         """See the port."""
-        plain = [seal.ATTRIBUTE not in found.record.attributes for found, _, _ in wanted]
+        plain = [envelope.ATTRIBUTE not in found.record.attributes for found, _, _ in wanted]
         read = await self._store.read_stretches(
             [one for one, is_plain in zip(wanted, plain, strict=True) if is_plain]
         )
@@ -418,7 +418,7 @@ class EncryptedStore:
 
         def sealed(_: BodyDigest) -> Draft:
             draft = finish(writing.digest)
-            attributes = {**draft.attributes, seal.PART: salt.hex()}
+            attributes = {**draft.attributes, envelope.PART: salt.hex()}
             return self._draft(draft, of.method, writing.digest, attributes)
 
         return await self._store.put_object(
@@ -466,10 +466,10 @@ class EncryptedStore:
 
         def keep(record: ObjectRecord) -> Draft:
             draft = change(record)
-            sealed = record.attributes.get(seal.ATTRIBUTE)
+            sealed = record.attributes.get(envelope.ATTRIBUTE)
             if sealed is None:
                 return draft
-            return draft._replace(attributes={**draft.attributes, seal.ATTRIBUTE: sealed})
+            return draft._replace(attributes={**draft.attributes, envelope.ATTRIBUTE: sealed})
 
         found = await self._store.update_object(
             where,
@@ -479,7 +479,7 @@ class EncryptedStore:
             bypass_lock=bypass_lock,
             unless_locked=unless_locked,
         )
-        if seal.ATTRIBUTE not in found.record.attributes:
+        if envelope.ATTRIBUTE not in found.record.attributes:
             return found
         return await self._plain(found)
 
@@ -504,10 +504,10 @@ class EncryptedStore:
         hidden = await self._hidden(where, sealed) if sealed.hidden else {}
         keys = await self._keys(method)
         attributes_of = self._sealed(keys, where, method, key.packed, sealed.layout)
-        attribute = old.record.attributes[seal.ATTRIBUTE]
+        attribute = old.record.attributes[envelope.ATTRIBUTE]
 
         def change(record: ObjectRecord) -> Draft:
-            if record.attributes.get(seal.ATTRIBUTE) != attribute:
+            if record.attributes.get(envelope.ATTRIBUTE) != attribute:
                 raise source_changed()
             if check is not None:
                 check(record)
@@ -616,7 +616,7 @@ class EncryptedStore:
             return await self._plain(await join(where, pieces, draft))
         upload = {} if self._part is None else self._part.upload.record.attributes
         attributes = (upload, *(found.record.attributes for found, _, _ in pieces))
-        if draft.etag is None or not any(seal.ATTRIBUTE in one for one in attributes):
+        if draft.etag is None or not any(envelope.ATTRIBUTE in one for one in attributes):
             return await join(where, pieces, draft)
         assert not request_id, "only parts are joined by several"
         new = draft if self._part is None else draft._replace(etag=None)
@@ -648,14 +648,14 @@ class EncryptedStore:
 
 def _described(record: ObjectRecord) -> tuple[object, ...]:
     """What is the same whoever looks. The seal is another one for every body."""
-    telling = seal.telling(record.attributes)
+    telling = envelope.telling(record.attributes)
     shown = {name: one for name, one in record.attributes.items() if name not in telling}
     return record.modified_us, record.content_type, record.expires_s, shown
 
 
 def _part_body(record: ObjectRecord, mark: PartMark) -> Body:
     """A part in its layout. Raises Corrupt when it is that of another number."""
-    salt = bytes.fromhex(record.attributes.get(seal.PART, ""))
+    salt = bytes.fromhex(record.attributes.get(envelope.PART, ""))
     if int.from_bytes(salt[:NUMBER_BYTES], "big") != mark.number or len(salt) != SALT_BYTES:
         raise Corrupt("BadPart", f"part {mark.number} of an upload is not what was sent as that")
     return Body(salt, record.size)
@@ -675,7 +675,7 @@ async def _once(data: bytes) -> AsyncIterator[bytes]:
 
 def _own(where: ObjectName) -> bytes:
     """What a customer's key is bound to."""
-    return "\0".join(seal.place(where)).encode()
+    return "\0".join(envelope.place(where)).encode()
 
 
 def key_required() -> Refused:

@@ -10,18 +10,18 @@ from collections.abc import Mapping
 
 from core.http.server import Response, header_text
 from proxy.access import acl as lists
-from proxy.access import ownership, policy, public_block
+from proxy.access import ownership, policy, public_access_block
 from proxy.access.acl import Grants
 from proxy.access.ownership import FOREIGN_ATTRIBUTE
-from proxy.access.public_block import PublicBlock, block_of
+from proxy.access.public_access_block import PublicBlock, block_of
 from proxy.s3 import acl, metadata
-from proxy.s3.authorise import check_acl_of_new, reauthorize
+from proxy.s3.authorization import check_acl_of_new, reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.source import find
 from proxy.s3.versioning import version_of
 from proxy.s3.xml import Node, document, element
-from proxy.store.record import Draft, ObjectRecord
+from store.record import Draft, ObjectRecord
 
 WRITING = ("s3:PutObject",)  # what lets others have objects in a bucket
 OWNERSHIP_HEADER = b"x-amz-object-ownership"
@@ -280,7 +280,7 @@ async def delete_bucket_ownership_controls(call: Call) -> Response:
 async def get_public_access_block(call: Call) -> Response:
     """GetPublicAccessBlock."""
     bucket = await _attributes(call)
-    if public_block.ATTRIBUTE not in bucket:
+    if public_access_block.ATTRIBUTE not in bucket:
         raise _missing(call, "NoSuchPublicAccessBlockConfiguration")
     switches = zip(SWITCHES, block_of(bucket), strict=True)
     shown = "".join(element(name, _flag(switch)) for name, switch in switches)
@@ -298,11 +298,11 @@ async def put_public_access_block(call: Call) -> Response:
     if not {"true", "false"}.issuperset(given):
         raise S3Error("MalformedXML")
     block = PublicBlock(*(text == "true" for text in given))
-    await _set(call, {public_block.ATTRIBUTE: block.encoded()})
+    await _set(call, {public_access_block.ATTRIBUTE: block.encoded()})
     return Response(200)
 
 
 async def delete_public_access_block(call: Call) -> Response:
     """DeletePublicAccessBlock."""
-    await _set(call, {public_block.ATTRIBUTE: None})
+    await _set(call, {public_access_block.ATTRIBUTE: None})
     return Response(204)

@@ -12,7 +12,7 @@ from proxy.s3.source import open_source
 from proxy.s3.storage_class import class_of
 from proxy.s3.versioning import headers_of, version_of
 from proxy.s3.xml import document, element
-from proxy.store.record import ObjectRecord, PartMark
+from store.record import ObjectRecord, PartMark
 
 NAMES = frozenset({"ETag", "Checksum", "ObjectParts", "StorageClass", "ObjectSize"})
 

@@ -16,14 +16,14 @@ from core.http.server import Response
 from proxy.access import acl, ownership
 from proxy.access.principal import canonical_id
 from proxy.s3 import access, expiration, lifecycle, tagging
-from proxy.s3.authorise import require_addressed
+from proxy.s3.authorization import require_addressed
 from proxy.s3.call import XML_TYPE, Call, xml_date, xml_response
+from proxy.s3.continuation_token import decode_token, encode_token
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
-from proxy.s3.token import decode_token, encode_token
 from proxy.s3.xml import document, element, optional
-from proxy.store import lock
-from proxy.store.record import ContainerInfo, ListQuery
-from proxy.store.versions import ATTRIBUTE, ENABLED
+from store import object_lock
+from store.record import ContainerInfo, ListQuery
+from store.versions import ATTRIBUTE, ENABLED
 
 BUCKETS_MAX = 10_000
 _NAME = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]\Z")
@@ -37,7 +37,7 @@ OF_NEW = {
     acl.ATTRIBUTE: "s3:PutBucketAcl",
     ownership.ATTRIBUTE: "s3:PutBucketOwnershipControls",
     tagging.ATTRIBUTE: "s3:PutBucketTagging",
-    lock.BUCKET: "s3:PutBucketObjectLockConfiguration",
+    object_lock.BUCKET: "s3:PutBucketObjectLockConfiguration",
     ATTRIBUTE: "s3:PutBucketVersioning",
 }
 
@@ -139,7 +139,10 @@ async def create_bucket(call: Call) -> Response:
         change = await _configuration(call)
     is_locking = call.headers.get(b"x-amz-bucket-object-lock-enabled", b"").lower() == b"true"
     if is_locking:
-        change |= {lock.BUCKET: lock.bucket_attribute(lock.BucketLock()), ATTRIBUTE: ENABLED}
+        change |= {
+            object_lock.BUCKET: object_lock.bucket_attribute(object_lock.BucketLock()),
+            ATTRIBUTE: ENABLED,
+        }
     if has_policies:
         await _check_may_create(call, {**change, **access_of_new})
     created = await _create(call, change, access_of_new)
@@ -161,7 +164,7 @@ async def _check_may_create(call: Call, settings: Mapping[str, str | None]) -> N
 
 async def _create(call: Call, change: dict[str, str | None], access_of_new: dict[str, str]) -> bool:
     """Whether it is new. Creating a bucket that exists already changes nothing of it."""
-    is_locking = lock.BUCKET in change
+    is_locking = object_lock.BUCKET in change
     try:
         return await call.store.create_container(
             call.account,

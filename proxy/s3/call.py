@@ -12,9 +12,9 @@ from core.http.server import Body, Headers, Response, header_text
 from core.limits import MIB
 from proxy.access.principal import canonical_id, project_of
 from proxy.accounts import Accounts, Unknown
-from proxy.authorisation import Answer
-from proxy.directory import Directory, Place
-from proxy.identity import Identity
+from proxy.authorization import Answer
+from proxy.bucket_directory import Directory, Place
+from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.s3.errors import S3Error
 from proxy.s3.payload import Payload
@@ -23,8 +23,8 @@ from proxy.s3.sigv4 import Verified, iso_time
 from proxy.s3.storage_class import Policies
 from proxy.s3.xml import ELEMENTS_MAX, Node, parse
 from proxy.snapshot import Snapshot
-from proxy.store.port import Store
-from proxy.store.record import OBJECTS, ObjectName
+from store.contract import Store
+from store.record import OBJECTS, ObjectName
 
 DOCUMENT_BYTES_MAX = 2 * MIB
 XML_TYPE = ("Content-Type", "application/xml")

@@ -18,7 +18,7 @@ from core import limits
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
 from core.http.server import Response
 from proxy.s3 import checksum, encryption, storage_class, upload
-from proxy.s3.authorise import at_commit, reauthorize
+from proxy.s3.authorization import at_commit, reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.condition import write_condition
 from proxy.s3.errors import S3Error
@@ -35,8 +35,8 @@ from proxy.s3.object import render_checksum
 from proxy.s3.upload import Part
 from proxy.s3.versioning import new_version_headers
 from proxy.s3.xml import Node, document, echo, element, url_encoded
-from proxy.store.concurrent import each
-from proxy.store.record import PARTS, Draft, Found, ObjectRecord, PartMark
+from store.concurrent import each
+from store.record import PARTS, Draft, Found, ObjectRecord, PartMark
 
 DOCUMENT_BYTES_MAX = 4 * limits.MIB
 ELEMENTS_MAX = 100_000  # ten thousand parts with all that may be said of each

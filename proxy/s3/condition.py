@@ -13,7 +13,7 @@ from email.utils import parsedate_to_datetime
 from typing import NamedTuple
 
 from proxy.s3.errors import S3Error, invalid_argument
-from proxy.store.record import ObjectRecord
+from store.record import ObjectRecord
 
 _TELLING = (
     b"if-match",

@@ -12,11 +12,19 @@ from collections.abc import Awaitable, Callable
 from core.errors import NotFound, PreconditionFailed
 from core.http.server import Response
 from proxy.access.condition import request_tag_conditions
-from proxy.archive import ARCHIVE
-from proxy.directory import Place
-from proxy.encryption.default import default_of
-from proxy.s3 import access, checksum, encryption, metadata, protection, storage_class, tagging
-from proxy.s3.authorise import at_commit, hide_if_missing, require, require_addressed
+from proxy.archive_names import ARCHIVE
+from proxy.bucket_directory import Place
+from proxy.encryption.bucket_default import default_of
+from proxy.s3 import (
+    access,
+    checksum,
+    encryption,
+    lock_enforcement,
+    metadata,
+    storage_class,
+    tagging,
+)
+from proxy.s3.authorization import at_commit, hide_if_missing, require, require_addressed
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.checksum import Algorithm
 from proxy.s3.condition import decide_copy_source, read_condition, write_condition
@@ -29,9 +37,9 @@ from proxy.s3.source import Source, open_source
 from proxy.s3.versioning import headers_of, shown, version_named
 from proxy.s3.xml import document, element
 from proxy.snapshot import Snapshot
-from proxy.store.decision import unchanged
-from proxy.store.record import STORAGE_CLASS, BodyDigest, Draft, Found, ObjectName
-from proxy.store.versions import ATTRIBUTE as VERSIONING
+from store.decision import unchanged
+from store.record import STORAGE_CLASS, BodyDigest, Draft, Found, ObjectName
+from store.versions import ATTRIBUTE as VERSIONING
 
 COPY = "COPY"
 REPLACE = "REPLACE"
@@ -103,7 +111,7 @@ async def copy_object(call: Call) -> Response:
     replace = _directive(call, b"x-amz-metadata-directive") == REPLACE
     replace_tags = _directive(call, b"x-amz-tagging-directive") == REPLACE
     new = metadata.attributes(headers, tags=replace_tags)
-    new_only = access.of_new_object(call, headers) | await protection.asked(call)
+    new_only = access.of_new_object(call, headers) | await lock_enforcement.asked(call)
     asked = call.header(b"x-amz-checksum-algorithm")
     algorithm = None if asked is None else checksum.named(asked)
 

@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 from core.errors import RingstackError
 from core.http.server import Response
-from proxy.authorisation import is_own, write_context
+from proxy.authorization import is_own, write_context
 from proxy.s3 import checksum
-from proxy.s3.authorise import Told, at_commit, require
+from proxy.s3.authorization import Told, at_commit, require
 from proxy.s3.call import Call, xml_response
 from proxy.s3.condition import WriteCondition, entry_condition
 from proxy.s3.errors import S3Error, of_failure
@@ -18,9 +18,9 @@ from proxy.s3.route import check_key
 from proxy.s3.versioning import shown, version_named
 from proxy.s3.xml import Node, document, element
 from proxy.snapshot import Snapshot
-from proxy.store.concurrent import each
-from proxy.store.port import Check, VersionDelete
-from proxy.store.record import ObjectRecord
+from store.concurrent import each
+from store.contract import Check, VersionDelete
+from store.record import ObjectRecord
 
 ENTRIES_MAX = 1000
 CONCURRENT_MAX = 32

@@ -16,18 +16,18 @@ from collections.abc import Mapping
 
 from core.errors import PreconditionFailed
 from core.http.server import Response, header_text
-from proxy.encryption import default
-from proxy.encryption.default import Default
-from proxy.encryption.seal import AES256, CUSTOMER, KMS, Method, name_of, seal_of
+from proxy.encryption import bucket_default
+from proxy.encryption.bucket_default import Default
+from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method, name_of, seal_of
 from proxy.encryption.store import Asked, EncryptedStore, key_required
-from proxy.s3.authorise import reauthorize
+from proxy.s3.authorization import reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.versioning import version_of
 from proxy.s3.xml import Node, document, element, optional
-from proxy.store import lock
-from proxy.store.port import Store
-from proxy.store.record import Found, ObjectRecord
+from store import object_lock
+from store.contract import Store
+from store.record import Found, ObjectRecord
 
 SSE = "x-amz-server-side-encryption"
 _KEY_ID = f"{SSE}-aws-kms-key-id"
@@ -254,7 +254,7 @@ async def update_object_encryption(call: Call) -> Response:
 
     def check(record: ObjectRecord | None) -> None:
         reauthorize(call, record)
-        if record is not None and lock.is_locked(record.attributes, call.env.wall_us()):
+        if record is not None and object_lock.is_locked(record.attributes, call.env.wall_us()):
             raise S3Error("AccessDenied", "The object is protected by S3 Object Lock.")
 
     for _ in range(TRIES_MAX):
@@ -295,7 +295,7 @@ def _new_method(node: Node) -> Method:
 async def get_bucket_encryption(call: Call) -> Response:
     """GetBucketEncryption."""
     record = await call.store.get_container(call.account, call.bucket)
-    rule = default.default_of(record.attributes)
+    rule = bucket_default.default_of(record.attributes)
     if rule is None and isinstance(call.store, EncryptedStore):
         rule = call.store.default
     if rule is None:
@@ -323,14 +323,14 @@ async def put_bucket_encryption(call: Call) -> Response:
     if not isinstance(call.store, EncryptedStore):
         raise not_implemented("encryption")
     rule = rule_of(await call.document("ServerSideEncryptionConfiguration"))
-    change = {default.ATTRIBUTE: default.kept(rule)}
+    change = {bucket_default.ATTRIBUTE: bucket_default.kept(rule)}
     await call.store.update_container(call.account, call.bucket, change)
     return Response(200)
 
 
 async def delete_bucket_encryption(call: Call) -> Response:
     """DeleteBucketEncryption."""
-    await call.store.update_container(call.account, call.bucket, {default.ATTRIBUTE: None})
+    await call.store.update_container(call.account, call.bucket, {bucket_default.ATTRIBUTE: None})
     return Response(204)
 
 

@@ -18,7 +18,7 @@ from typing import NamedTuple, cast
 
 from core.env import Env
 from core.errors import Conflict, NotFound, PreconditionFailed, RingstackError
-from proxy.identity import Identity
+from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.s3 import lifecycle, storage_class, upload
 from proxy.s3.call import Call
@@ -28,9 +28,9 @@ from proxy.s3.multipart import abort_upload
 from proxy.s3.route import Target
 from proxy.s3.sigv4 import Verified
 from proxy.s3.storage_class import Policies
-from proxy.store.concurrent import each
-from proxy.store.port import Store
-from proxy.store.record import (
+from store.concurrent import each
+from store.contract import Store
+from store.record import (
     OBJECTS,
     STORAGE_CLASS,
     UPLOADS,
@@ -40,7 +40,7 @@ from proxy.store.record import (
     ObjectRecord,
     ObjectRow,
 )
-from proxy.store.versions import ATTRIBUTE
+from store.versions import ATTRIBUTE
 
 log = logging.getLogger("ringstack.lifecycle")
 

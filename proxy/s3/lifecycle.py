@@ -20,8 +20,8 @@ from proxy.s3 import storage_class, tagging
 from proxy.s3.errors import S3Error, invalid_argument
 from proxy.s3.sigv4 import iso_time
 from proxy.s3.xml import Node, document, element
-from proxy.store import lock
-from proxy.store.record import ObjectRecord
+from store import object_lock
+from store.record import ObjectRecord
 
 ATTRIBUTE = "s3:lifecycle"
 # What objects are too small for transitions. Both settings say the same of all classes but archives; programs wait until a bucket says
@@ -168,7 +168,7 @@ def over(
         one
         for number, one in enumerate(versions)
         if number
-        and not lock.is_locked(one.attributes, now_us)
+        and not object_lock.is_locked(one.attributes, now_us)
         and any(rule.ends_version(key, versions, number, now_us, day_us) for rule in rules)
     ]
     if versions and versions[0].is_marker and len(ended) == len(versions) - 1:

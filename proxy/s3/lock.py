@@ -1,4 +1,4 @@
-"""Object lock's documents and headers, between clients and the attributes of `proxy.store.lock`. Pure.
+"""Object lock's documents and headers, between clients and the attributes of `store.object_lock`. Pure.
 
 Reference: Amazon S3 API, PutObjectLockConfiguration, PutObjectRetention, PutObjectLegalHold. Holds that depend on events are not built.
 """
@@ -13,8 +13,8 @@ from core.http.server import header_text
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.sigv4 import iso_time
 from proxy.s3.xml import Node, document, element
-from proxy.store import lock
-from proxy.store.lock import BucketLock
+from store import object_lock
+from store.object_lock import BucketLock
 
 MODE_HEADER = "x-amz-object-lock-mode"
 UNTIL_HEADER = "x-amz-object-lock-retain-until-date"
@@ -49,7 +49,7 @@ def of_configuration(node: Node) -> BucketLock:
         raise not_implemented("DefaultEventHold")
     given.only("Mode", "Days", "Years")
     mode, days, years = given.value("Mode"), given.value("Days"), given.value("Years")
-    if mode not in lock.MODES or (days is None) == (years is None):
+    if mode not in object_lock.MODES or (days is None) == (years is None):
         raise S3Error("MalformedXML")
     if days is not None:
         return BucketLock(mode, days=_period("Days", days, DAYS_MAX))
@@ -91,19 +91,19 @@ def of_retention(node: Node, now_us: int) -> dict[str, str]:
         return {}
     mode, until = node.value("Mode"), node.value("RetainUntilDate")
     until_us = None if until is None else _time_us(until)
-    if mode not in lock.MODES or until_us is None:
+    if mode not in object_lock.MODES or until_us is None:
         raise S3Error("MalformedXML")
     if until_us <= now_us:
         raise invalid_argument("RetainUntilDate", until or "", PAST)
-    return lock.retention(mode, until_us)
+    return object_lock.retention(mode, until_us)
 
 
 def render_retention(attributes: Mapping[str, str]) -> bytes:
     """The `<Retention>` of a version. Raises NoSuchObjectLockConfiguration."""
-    if lock.MODE not in attributes:
+    if object_lock.MODE not in attributes:
         raise S3Error("NoSuchObjectLockConfiguration")
-    until = element("RetainUntilDate", shown_time(attributes[lock.UNTIL]))
-    return document("Retention", element("Mode", attributes[lock.MODE]), until)
+    until = element("RetainUntilDate", shown_time(attributes[object_lock.UNTIL]))
+    return document("Retention", element("Mode", attributes[object_lock.MODE]), until)
 
 
 def of_hold(node: Node) -> str:
@@ -117,9 +117,9 @@ def of_hold(node: Node) -> str:
 
 def render_hold(attributes: Mapping[str, str]) -> bytes:
     """The `<LegalHold>` of a version. Raises NoSuchObjectLockConfiguration where there never was one."""
-    if lock.HOLD not in attributes:
+    if object_lock.HOLD not in attributes:
         raise S3Error("NoSuchObjectLockConfiguration")
-    return document("LegalHold", element("Status", attributes[lock.HOLD]))
+    return document("LegalHold", element("Status", attributes[object_lock.HOLD]))
 
 
 def of_headers(headers: Mapping[bytes, bytes], now_us: int) -> dict[str, str]:
@@ -135,7 +135,7 @@ def of_headers(headers: Mapping[bytes, bytes], now_us: int) -> dict[str, str]:
         if hold not in HOLDS:
             message = "Legal Hold must be either of 'ON' or 'OFF'"
             raise invalid_argument(HOLD_HEADER, hold, message)
-        result[lock.HOLD] = hold
+        result[object_lock.HOLD] = hold
     if mode is None and until is None:
         return result
     if mode is None or until is None:
@@ -143,7 +143,7 @@ def of_headers(headers: Mapping[bytes, bytes], now_us: int) -> dict[str, str]:
         raise invalid_argument(
             missing, "", f"{UNTIL_HEADER} and {MODE_HEADER} must both be supplied"
         )
-    if mode not in lock.MODES:
+    if mode not in object_lock.MODES:
         raise invalid_argument(MODE_HEADER, mode, "Unknown wormMode directive.")
     until_us = _time_us(until)
     if until_us is None:
@@ -151,18 +151,18 @@ def of_headers(headers: Mapping[bytes, bytes], now_us: int) -> dict[str, str]:
         raise invalid_argument(UNTIL_HEADER, until, message)
     if until_us <= now_us:
         raise invalid_argument(UNTIL_HEADER, until, PAST)
-    return result | lock.retention(mode, until_us)
+    return result | object_lock.retention(mode, until_us)
 
 
 def told(attributes: Mapping[str, str], now_us: int) -> dict[str, tuple[str, ...]]:
     """What conditions of policies may ask of the lock attributes that a request brings."""
     found: dict[str, tuple[str, ...]] = {}
-    if lock.HOLD in attributes:
-        found["s3:object-lock-legal-hold"] = (attributes[lock.HOLD],)
-    if lock.MODE in attributes:
-        until = attributes[lock.UNTIL]
-        days = -(-(int(until) - now_us) // lock.DAY_US)
-        found["s3:object-lock-mode"] = (attributes[lock.MODE],)
+    if object_lock.HOLD in attributes:
+        found["s3:object-lock-legal-hold"] = (attributes[object_lock.HOLD],)
+    if object_lock.MODE in attributes:
+        until = attributes[object_lock.UNTIL]
+        days = -(-(int(until) - now_us) // object_lock.DAY_US)
+        found["s3:object-lock-mode"] = (attributes[object_lock.MODE],)
         found["s3:object-lock-retain-until-date"] = (shown_time(until),)
         found["s3:object-lock-remaining-retention-days"] = (str(days),)
     return found

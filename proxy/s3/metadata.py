@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from core.http.server import header_text, is_header_name
 from proxy.s3 import storage_class, tagging
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
-from proxy.store.record import STORAGE_CLASS, Draft, ObjectRecord
+from store.record import STORAGE_CLASS, Draft, ObjectRecord
 
 DEFAULT_TYPE = "binary/octet-stream"
 METADATA_BYTES_MAX = 2048

@@ -12,7 +12,7 @@ from collections.abc import AsyncIterator, Collection, Sequence
 from core.errors import NotFound, UnknownOutcome
 from core.http.server import Response
 from core.limits import LISTING_LIMIT_MAX
-from proxy.s3 import access, checksum, encryption, metadata, protection, storage_class, upload
+from proxy.s3 import access, checksum, encryption, lock_enforcement, metadata, storage_class, upload
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.copy import checksum_of, source_headers, with_source
 from proxy.s3.errors import S3Error
@@ -22,8 +22,8 @@ from proxy.s3.payload import PUT_BYTES_MAX, Payload, require_length, too_large
 from proxy.s3.range import Span, copy_span
 from proxy.s3.source import Source
 from proxy.s3.xml import document, echo, element
-from proxy.store.concurrent import each
-from proxy.store.record import (
+from store.concurrent import each
+from store.record import (
     PARTS,
     UPLOADS,
     BodyDigest,
@@ -50,7 +50,7 @@ async def nothing() -> AsyncIterator[bytes]:
 async def create_upload(call: Call) -> Response:
     """CreateMultipartUpload."""
     attributes = metadata.attributes(call.headers)
-    attributes |= access.of_new_object(call, call.headers) | await protection.asked(call)
+    attributes |= access.of_new_object(call, call.headers) | await lock_enforcement.asked(call)
     attributes |= upload.origin_attributes(call.identity.principal, call.headers)
     asked = call.header(b"x-amz-checksum-algorithm")
     kind = call.header(b"x-amz-checksum-type")

@@ -17,8 +17,8 @@ from proxy.s3.storage_class import STANDARD, class_of
 from proxy.s3.upload import Part
 from proxy.s3.xml import document, echo, element, optional
 from proxy.snapshot import Snapshot
-from proxy.store.concurrent import each
-from proxy.store.record import UPLOADS, ListQuery, ObjectRow
+from store.concurrent import each
+from store.record import UPLOADS, ListQuery, ObjectRow
 
 
 def _people(call: Call, attributes: Mapping[str, str]) -> str:

@@ -8,8 +8,17 @@ from typing import NamedTuple
 from core.errors import NotFound
 from core.http.server import Response
 from proxy.access.condition import request_tag_conditions
-from proxy.s3 import access, checksum, encryption, metadata, protection, storage_class, tagging, xml
-from proxy.s3.authorise import allow_told, at_commit, may, reauthorize, require_addressed
+from proxy.s3 import (
+    access,
+    checksum,
+    encryption,
+    lock_enforcement,
+    metadata,
+    storage_class,
+    tagging,
+    xml,
+)
+from proxy.s3.authorization import allow_told, at_commit, may, reauthorize, require_addressed
 from proxy.s3.call import Call, http_date, xml_response
 from proxy.s3.condition import delete_condition, read_condition, write_condition
 from proxy.s3.errors import S3Error, check_header_value, invalid_argument
@@ -18,9 +27,9 @@ from proxy.s3.payload import Payload, require_length
 from proxy.s3.range import Span, span_of
 from proxy.s3.source import Source, find, open_source, primed
 from proxy.s3.versioning import headers_of, new_version_headers, shown, version_of
-from proxy.store import lock
-from proxy.store.port import Check
-from proxy.store.record import BodyDigest, Draft, ObjectRecord, PartMark
+from store import object_lock
+from store.contract import Check
+from store.record import BodyDigest, Draft, ObjectRecord, PartMark
 
 PART_NUMBER_MAX = 10_000
 _OVERRIDES = {
@@ -61,8 +70,8 @@ async def _read(call: Call, *, with_body: bool) -> Response:
     if "versionId" not in query:
         headers += expiration_of(call.settings, call.key, record)
     headers += encryption.shown(call.store, record)
-    if lock.BUCKET in call.settings:
-        headers += await protection.headers_of(call, source.found.record)
+    if object_lock.BUCKET in call.settings:
+        headers += await lock_enforcement.headers_of(call, source.found.record)
     if query:
         _override(call, headers)
     span, part = _selection(call, source, headers)
@@ -185,7 +194,7 @@ async def put_object(call: Call) -> Response:
     headers = call.headers
     require_length(call.body, headers)
     attributes = metadata.attributes(headers) | access.of_new_object(call, headers)
-    attributes |= await protection.asked(call, needs_sum=True)
+    attributes |= await lock_enforcement.asked(call, needs_sum=True)
     payload = Payload(call.body, headers, call.verified)
     condition = write_condition(headers)
     kind = metadata.content_type(headers)

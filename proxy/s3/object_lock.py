@@ -4,16 +4,16 @@ from __future__ import annotations
 
 from core.http.server import Response
 from proxy.s3 import lock
-from proxy.s3.authorise import allow_told, reauthorize
+from proxy.s3.authorization import allow_told, reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error
 from proxy.s3.metadata import redraft
 from proxy.s3.object import may_bypass
 from proxy.s3.source import find
 from proxy.s3.versioning import version_of
-from proxy.store import lock as rules
-from proxy.store.record import Draft, ObjectRecord
-from proxy.store.versions import ATTRIBUTE, ENABLED
+from store import object_lock as rules
+from store.record import Draft, ObjectRecord
+from store.versions import ATTRIBUTE, ENABLED
 
 
 async def get_object_lock_configuration(call: Call) -> Response:

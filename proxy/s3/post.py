@@ -14,8 +14,8 @@ from urllib.parse import urlencode, urlsplit
 from core.env import Env
 from core.http.server import Body, Response
 from proxy.access.condition import UNKNOWN, request_tag_conditions
-from proxy.authorisation import write_context
-from proxy.identity import NOBODY, Identity, KeyOf
+from proxy.authorization import write_context
+from proxy.caller import NOBODY, Identity, KeyOf
 from proxy.s3 import (
     access,
     acl,
@@ -23,23 +23,23 @@ from proxy.s3 import (
     encryption,
     lock,
     metadata,
-    policy,
+    post_policy,
     storage_class,
     tagging,
 )
-from proxy.s3.authorise import at_commit, require_addressed
+from proxy.s3.authorization import at_commit, require_addressed
 from proxy.s3.call import Call, xml_response
 from proxy.s3.checksum import Algorithm, Hasher
 from proxy.s3.errors import S3Error, check_header_value, not_implemented
 from proxy.s3.form import Form, boundary_of
 from proxy.s3.payload import PUT_BYTES_MAX, hex_of_md5, too_large
-from proxy.s3.policy import LengthRange, Policy
+from proxy.s3.post_policy import LengthRange, Policy
 from proxy.s3.route import check_key
 from proxy.s3.sigv4 import parse_time
 from proxy.s3.storage_class import Policies
 from proxy.s3.versioning import headers_of
 from proxy.s3.xml import document, echo, element, parse, url_encoded
-from proxy.store.record import BodyDigest, Draft, Found
+from store.record import BodyDigest, Draft, Found
 
 _HEADERS = ("cache-control", "content-disposition", "content-encoding", "expires")
 # fields of S3's that count under the names of headers
@@ -111,13 +111,15 @@ def _tell(call: Call, headers: Mapping[bytes, bytes], draft: Draft) -> None:
 
 async def _proven(upload: Upload, fields: Mapping[str, str]) -> tuple[Policy | None, Identity]:
     """What the signer allows, and who it is; without any sign of one, all and nobody. Raises AccessDenied."""
-    access = policy.access_key_of(fields)
+    access = post_policy.access_key_of(fields)
     if not access and "policy" not in fields:
         return None, NOBODY
     signer = await upload.key_of(access, fields.get("x-amz-security-token", ""))
-    signed = policy.verify(fields, secret=signer.secret if signer else None, region=upload.region)
+    signed = post_policy.verify(
+        fields, secret=signer.secret if signer else None, region=upload.region
+    )
     assert signer is not None, "a signature without a secret never verifies"
-    return policy.parse(signed), signer.identity
+    return post_policy.parse(signed), signer.identity
 
 
 async def _read_fields(body: Body, form: Form) -> list[bytes]:

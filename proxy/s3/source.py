@@ -9,17 +9,17 @@ from __future__ import annotations
 from collections.abc import AsyncIterator
 
 from core.errors import Conflict, NotFound
-from proxy import large
-from proxy.directory import Place
+from proxy import large_objects
+from proxy.bucket_directory import Place
 from proxy.s3 import encryption
-from proxy.s3.authorise import require
+from proxy.s3.authorization import require
 from proxy.s3.call import Call, http_date
 from proxy.s3.errors import S3Error
 from proxy.s3.versioning import marker_headers
 from proxy.snapshot import Snapshot
-from proxy.store.lock import ELSEWHERE
-from proxy.store.port import Store
-from proxy.store.record import Found, ObjectRecord
+from store.contract import Store
+from store.object_lock import ELSEWHERE
+from store.record import Found, ObjectRecord
 
 
 class Source:
@@ -27,7 +27,7 @@ class Source:
 
     __slots__ = ("etag", "found", "large", "record", "size", "store")
 
-    def __init__(self, store: Store, found: Found, whole: large.LargeObject | None) -> None:
+    def __init__(self, store: Store, found: Found, whole: large_objects.LargeObject | None) -> None:
         self.store = store
         self.found = found
         # a link shows what its target is
@@ -60,7 +60,7 @@ async def open_source(call: Call, snapshot: Snapshot) -> Source:
         await require(call, action, place, target)
 
     try:
-        whole = await large.open_large(call.store, found, permit=permit)
+        whole = await large_objects.open_large(call.store, found, permit=permit)
     except NotFound:
         raise S3Error("NoSuchKey") from None
     except Conflict as error:

@@ -11,8 +11,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from core.errors import Refused
 from core.http.server import header_text
 from proxy.s3.errors import S3Error
-from proxy.store.record import STORAGE_CLASS
 from ring.policy import Policy
+from store.record import STORAGE_CLASS
 
 HEADER = "x-amz-storage-class"
 STANDARD = "STANDARD"

@@ -24,7 +24,7 @@ from proxy.access.principal import Principal
 from proxy.s3 import checksum
 from proxy.s3.checksum import Algorithm
 from proxy.s3.errors import S3Error
-from proxy.store.record import Draft, ObjectRecord, ObjectRow
+from store.record import Draft, ObjectRecord, ObjectRow
 
 OPEN, COMPLETING, ABORTING = "open", "completing", "aborting"
 STATE = "s3:upload-state"

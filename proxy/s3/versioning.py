@@ -6,15 +6,15 @@ from collections.abc import Mapping
 
 from core.http.server import Headers, Response
 from proxy.access.principal import canonical_id
-from proxy.archive import archive_of
+from proxy.archive_names import archive_of
 from proxy.s3.call import Call, xml_date, xml_response
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
 from proxy.s3.listing import Form, form_of, limit_of
 from proxy.s3.storage_class import STANDARD
 from proxy.s3.xml import document, element, escape
-from proxy.store import lock, version_order
-from proxy.store.record import ListQuery, ObjectRecord, VersionPage, VersionRow, VersionSummary
-from proxy.store.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
+from store import object_lock, version_order
+from store.record import ListQuery, ObjectRecord, VersionPage, VersionRow, VersionSummary
+from store.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
 
 _STATES = {"Enabled": ENABLED, "Suspended": SUSPENDED}
 _SHOWN = {state: text for text, state in _STATES.items()}
@@ -82,7 +82,7 @@ async def put_bucket_versioning(call: Call) -> Response:
             "IllegalVersioningConfigurationException",
             "The Versioning element must be specified",
         )
-    if state == SUSPENDED and lock.BUCKET in record.attributes:
+    if state == SUSPENDED and object_lock.BUCKET in record.attributes:
         raise S3Error(
             "InvalidBucketState",
             "An Object Lock configuration is present on this bucket, so the versioning state cannot be "

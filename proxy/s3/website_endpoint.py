@@ -13,13 +13,13 @@ from urllib.parse import quote
 
 from core.errors import NotFound, RingstackError
 from core.http.server import Request, Response
-from proxy.directory import Directory, Place
-from proxy.identity import NOBODY, Identity
+from proxy.bucket_directory import Directory, Place
+from proxy.caller import NOBODY, Identity
 from proxy.s3 import metadata, website
 from proxy.s3 import object as object_
-from proxy.s3.authorise import require_addressed
+from proxy.s3.authorization import require_addressed
 from proxy.s3.call import Call, xml_response
-from proxy.s3.cross_origin import CrossOrigin
+from proxy.s3.cors_handlers import CrossOrigin
 from proxy.s3.errors import S3Error, of_failure
 from proxy.s3.route import Target, decoded
 from proxy.s3.sigv4 import Verified, unsigned

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 from core.http.server import Response
 from proxy.quota import POLICY_SCAN_MAX
-from proxy.store.record import AccountInfo
 from proxy.swift import accept, account_acl, listing, metadata, quota
 from proxy.swift.auth import denied
 from proxy.swift.call import Call
@@ -16,6 +15,7 @@ from proxy.swift.container import nothing
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.query import list_query
 from proxy.swift.timestamp import http_date, x_timestamp
+from store.record import AccountInfo
 
 
 async def get(call: Call) -> Response:

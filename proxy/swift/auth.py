@@ -2,7 +2,7 @@
 
 A caller is known only by a verified token. The owner of an account may do everything in it, an
 administrator everything in any account named `AUTH_...`, as far as no policy of a container denies it;
-others need the container's ACL or policy (`proxy.authorisation`, which S3 asks as well). A request
+others need the container's ACL or policy (`proxy.authorization`, which S3 asks as well). A request
 without a token that is refused gets 401, one with a token 403. Log-in answers an unknown user and a
 wrong key alike, in the same time.
 """
@@ -16,7 +16,8 @@ from core.http.server import Request, Response
 from proxy.access import actions
 from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.access.principal import ACCOUNT_PREFIX
-from proxy.authorisation import (
+from proxy.authenticator import Gate
+from proxy.authorization import (
     LISTING_UNKNOWN,
     Answer,
     Asker,
@@ -28,19 +29,18 @@ from proxy.authorisation import (
     with_reauthorization,
     write_context,
 )
-from proxy.directory import Place
-from proxy.gate import Gate
-from proxy.identity import NOBODY, Identity
-from proxy.large import Permit
+from proxy.bucket_directory import Place
+from proxy.caller import NOBODY, Identity
+from proxy.large_objects import Permit
 from proxy.snapshot import Snapshot
-from proxy.store.port import Check
-from proxy.store.record import ObjectName
 from proxy.swift import account_acl, settings
 from proxy.swift.call import Call, Site
 from proxy.swift.errors import HTML, SwiftError, status_page
 from proxy.swift.names import quoted, split_pair
 from proxy.swift.query import SLASH, prefix_of
 from proxy.swift.versioning import LISTING, shown, version_of
+from store.contract import Check
+from store.record import ObjectName
 
 READS = frozenset({"GET", "HEAD"})
 WRITES = frozenset({"PUT", "POST"})

@@ -13,19 +13,19 @@ from urllib.parse import unquote_to_bytes
 from core import limits
 from core.errors import NotFound, RingstackError
 from core.http.server import Response
-from proxy.large import SLO
+from proxy.large_objects import SLO
 from proxy.snapshot import Snapshot
-from proxy.store.record import ObjectName
-from proxy.swift import slo, unpack, version
+from proxy.swift import extract_archive, slo, version
 from proxy.swift.accept import PLAIN
 from proxy.swift.auth import at_commit, authorise_end, authorise_in, denied
+from proxy.swift.bulk_result import Tally
 from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError, status_line
 from proxy.swift.info import BULK_DELETES_MAX, BULK_FAILURES_MAX
 from proxy.swift.names import BAD_NAME, is_name, quoted
 from proxy.swift.report import Report, reported
-from proxy.swift.tally import Tally
 from proxy.swift.versioning import PARAMETER
+from store.record import ObjectName
 
 CONCURRENCY = 16
 LINE_BYTES_MAX = 3 * (limits.CONTAINER_NAME_BYTES_MAX + limits.OBJECT_NAME_BYTES_MAX + 2)
@@ -35,7 +35,7 @@ async def handle(call: Call) -> Response:
     """`bulk-delete` or `extract-archive`, whatever the path below the account."""
     if call.identity is None:
         raise denied(call)
-    return await (unpack.extract(call) if call.method == "PUT" else delete_many(call))
+    return await (extract_archive.extract(call) if call.method == "PUT" else delete_many(call))
 
 
 # -- deletes -----------------------------------------------------------------------------------

@@ -12,15 +12,15 @@ from typing import NamedTuple
 from core.env import Env
 from core.http.server import Request
 from proxy.accounts import Accounts
-from proxy.authorisation import Answer
-from proxy.identity import Identity
+from proxy.authorization import Answer
+from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.snapshot import Snapshot
-from proxy.store.port import Store
-from proxy.store.record import ObjectName
 from proxy.swift.account_acl import Grant
 from proxy.swift.names import Target
 from proxy.swift.query import EMPTY, is_true
+from store.contract import Store
+from store.record import ObjectName
 
 
 class Site:

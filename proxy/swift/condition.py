@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from proxy.store.port import Check
-from proxy.store.record import ObjectRecord
 from proxy.swift.errors import SwiftError
 from proxy.swift.timestamp import ceil_s, parse_http_date
+from store.contract import Check
+from store.record import ObjectRecord
 
 CONDITIONS = (b"if-match", b"if-none-match", b"if-modified-since", b"if-unmodified-since")
 

@@ -13,8 +13,7 @@ from core.errors import Conflict, NotFound, Refused
 from core.http.server import Response
 from proxy.access import container_acl as acl
 from proxy.access.container_acl import READ, WRITE
-from proxy.access.public_block import block_of
-from proxy.store.record import ContainerInfo, ListQuery, ObjectPage
+from proxy.access.public_access_block import block_of
 from proxy.swift import accept, link_listing, listing, metadata, quota, versioning
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
@@ -22,6 +21,7 @@ from proxy.swift.names import check_container
 from proxy.swift.path_listing import list_path
 from proxy.swift.query import list_query
 from proxy.swift.timestamp import http_date, x_timestamp
+from store.record import ContainerInfo, ListQuery, ObjectPage
 
 # What opens a container to others (Swift: `swift_owner_headers`)
 OWNERS = re.compile(rb"x-(remove-)?container-(read|write|meta-temp-url-key(-2)?)$")

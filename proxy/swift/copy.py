@@ -13,11 +13,9 @@ from collections.abc import AsyncIterator
 from core import limits
 from core.errors import PreconditionFailed
 from core.http.server import Response
-from proxy.large import DLO, LINK, LINK_ACCOUNT, SLO, LargeObject, open_large
+from proxy.large_objects import DLO, LINK, LINK_ACCOUNT, SLO, LargeObject, open_large
 from proxy.snapshot import Snapshot
-from proxy.store.decision import unchanged
-from proxy.store.record import BodyDigest, Draft, Found, ObjectName
-from proxy.swift import assembled, condition, draft, manifest, metadata, ranges, slo, symlink
+from proxy.swift import condition, draft, large_object_get, manifest, metadata, ranges, slo, symlink
 from proxy.swift.auth import at_commit, authorise_in, may_copy_tags, may_expire, owns, reader
 from proxy.swift.call import Call
 from proxy.swift.errors import HTML, SwiftError
@@ -26,6 +24,8 @@ from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date
 from proxy.swift.version import find
 from proxy.swift.versioning import headers_of, version_of
+from store.decision import unchanged
+from store.record import BodyDigest, Draft, Found, ObjectName
 
 TRIES_MAX = 5
 TAGS, CHECKSUM = "s3:tags", "s3:checksum-"  # of the other dialect
@@ -204,8 +204,8 @@ async def _span(
 ) -> ranges.Span | None:
     """Part of the source that Range or part-number choose; None for all of it."""
     if "part-number" in call.params and (large is not None or found.record.parts):
-        number = assembled.part_number(call)
-        spans = assembled.spans_of(found.record) if large is None else await large.parts()
+        number = large_object_get.part_number(call)
+        spans = large_object_get.spans_of(found.record) if large is None else await large.parts()
         if number is None or number > len(spans):
             raise SwiftError(416, headers=[("Content-Range", f"bytes */{size}")])
         return spans[number - 1]

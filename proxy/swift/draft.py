@@ -6,11 +6,11 @@ import mimetypes
 from collections.abc import Mapping
 
 from core.http.server import header_text
-from proxy.store.record import Draft
 from proxy.swift import names
 from proxy.swift.errors import SwiftError
 from proxy.swift.metadata import object_attributes, text_of
 from proxy.swift.query import TRUE
+from store.record import Draft
 
 DEFAULT_TYPE = "application/octet-stream"
 DLO = "swift:dlo"

@@ -16,7 +16,6 @@ from core import limits
 from core.errors import Refused, RingstackError
 from core.http.server import BodyTruncated, Response
 from proxy.snapshot import Snapshot
-from proxy.store.record import BodyDigest, Draft, ObjectName
 from proxy.swift import draft, metadata, tempurl
 from proxy.swift.auth import at_commit, authorise_expiry, authorise_signed
 from proxy.swift.call import Call
@@ -24,8 +23,9 @@ from proxy.swift.errors import TEXT, SwiftError, status_line, status_of
 from proxy.swift.form import Form, Part, boundary_of
 from proxy.swift.names import BAD_NAME, check_object
 from proxy.swift.quota import check_quota
-from proxy.swift.temporary import keys_by_scope
+from proxy.swift.tempurl_handler import keys_by_scope
 from proxy.traffic import PLACE
+from store.record import BodyDigest, Draft, ObjectName
 
 VALUE_BYTES_MAX = 4096
 FIELDS_MAX = 64

@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from core import limits
-from proxy.large import DYNAMIC_SEGMENTS_MAX, LINKS_MAX
+from proxy.large_objects import DYNAMIC_SEGMENTS_MAX, LINKS_MAX
 from proxy.swift import metadata, tempurl
 from ring.policy import Policy
 

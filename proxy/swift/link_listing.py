@@ -9,11 +9,11 @@ import asyncio
 from collections.abc import Sequence
 
 from core.errors import NotFound
-from proxy.large import LINK, LINK_ACCOUNT, LINK_ETAG
-from proxy.store.record import ObjectName
+from proxy.large_objects import LINK, LINK_ACCOUNT, LINK_ETAG
 from proxy.swift.call import Call
 from proxy.swift.listing import Entry, LinkEntry
 from proxy.swift.symlink import LINK_BYTES, LINK_SLO, location_of
+from store.record import ObjectName
 
 CONCURRENCY = 16
 

@@ -13,10 +13,10 @@ from xml.sax.saxutils import escape, quoteattr
 
 import msgspec
 
-from proxy.large import LINK_SUFFIX
-from proxy.store.record import ContainerRow, ObjectRow, Summary
+from proxy.large_objects import LINK_SUFFIX
 from proxy.swift.accept import JSON, PLAIN
 from proxy.swift.timestamp import iso, iso_second
+from store.record import ContainerRow, ObjectRow, Summary
 
 MD5_CHARS = 32
 XML_HEAD = '<?xml version="1.0" encoding="UTF-8"?>\n'

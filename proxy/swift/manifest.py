@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from proxy.large import Segment
+from proxy.large_objects import Segment
 from proxy.swift import ranges
 from proxy.swift.condition import plain_etag
 from proxy.swift.errors import SwiftError

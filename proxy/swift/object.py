@@ -13,17 +13,13 @@ from collections.abc import AsyncIterator, Mapping
 from core import limits
 from core.errors import NotFound
 from core.http.server import Response
-from proxy.large import LINK, listed_etag
-from proxy.store.lock import BUCKET as LOCKING
-from proxy.store.port import Check
-from proxy.store.record import BodyDigest, Draft, Found, ObjectRecord
-from proxy.store.versions import ATTRIBUTE as VERSIONING
+from proxy.large_objects import LINK, listed_etag
 from proxy.swift import (
-    assembled,
     bulk,
     condition,
     copy,
     draft,
+    large_object_get,
     metadata,
     slo,
     symlink,
@@ -32,11 +28,15 @@ from proxy.swift import (
 )
 from proxy.swift.auth import at_commit
 from proxy.swift.call import Call
-from proxy.swift.delivery import WHOLE_BYTES_MAX, Source, deliver
 from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.names import check_object
+from proxy.swift.object_response import WHOLE_BYTES_MAX, Source, deliver
 from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date, x_timestamp
+from store.contract import Check
+from store.object_lock import BUCKET as LOCKING
+from store.record import BodyDigest, Draft, Found, ObjectRecord
+from store.versions import ATTRIBUTE as VERSIONING
 
 MANIFEST_IS_FIXED = (
     "POST cannot add, change or remove X-Object-Manifest in a versioned container, because that "
@@ -100,8 +100,8 @@ async def _get_special(call: Call, found: Found, extra: list[tuple[str, str]]) -
             extra.append(("Content-Location", symlink.location_of(found.where)))
     record = found.record
     headers = plain_headers(record, listed_etag(record.etag)) + extra
-    if assembled.is_assembled(found):
-        return await assembled.get(call, found, headers)
+    if large_object_get.is_assembled(found):
+        return await large_object_get.get(call, found, headers)
     return deliver(call, plain_source(call, found), headers)
 
 

@@ -7,9 +7,9 @@ directory itself (a name that ends right after the next slash).
 from __future__ import annotations
 
 from core.errors import NotFound
-from proxy.store.record import ListQuery, ObjectName, ObjectRow, Summary
 from proxy.swift.call import Call
 from proxy.swift.query import SLASH, prefix_of
+from store.record import ListQuery, ObjectName, ObjectRow, Summary
 
 
 async def list_path(call: Call, path: str, query: ListQuery) -> list[ObjectRow]:

@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Sequence
 
 from core.errors import NotFound, RingstackError
 from core.http.server import Response
-from proxy.large import (
+from proxy.large_objects import (
     SLO,
     LargeObject,
     Segment,
@@ -22,7 +22,6 @@ from proxy.large import (
     open_large,
     read_permitted,
 )
-from proxy.store.record import BodyDigest, Draft, Found, ObjectName
 from proxy.swift import condition, draft, manifest, metadata, ranges
 from proxy.swift.accept import report_type
 from proxy.swift.auth import at_commit, reader
@@ -41,6 +40,7 @@ from proxy.swift.quota import check_quota
 from proxy.swift.report import Report, render, reported
 from proxy.swift.timestamp import http_date, iso
 from proxy.swift.versioning import headers_of
+from store.record import BodyDigest, Draft, Found, ObjectName
 
 CONCURRENCY = 16
 SIZE_MAX = (1 << 63) - 1  # what clients can count to: manifests of manifests would have more

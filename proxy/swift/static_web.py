@@ -16,7 +16,6 @@ from core import limits
 from core.errors import NotFound, Refused
 from core.http.server import Response
 from proxy.snapshot import Snapshot
-from proxy.store.record import ListQuery, ObjectName
 from proxy.swift import object as objects
 from proxy.swift import web_listing
 from proxy.swift.auth import authorise_in
@@ -25,6 +24,7 @@ from proxy.swift.errors import HTML, SwiftError, response_of, status_of
 from proxy.swift.names import Target
 from proxy.swift.query import EMPTY
 from proxy.swift.web_listing import Web
+from store.record import ListQuery, ObjectName
 
 READS = frozenset({"GET", "HEAD"})
 WITH_PAGES = frozenset({401, 404})

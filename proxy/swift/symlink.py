@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from core.errors import Conflict, NotFound
 from core.http.server import Response
-from proxy.large import (
+from proxy.large_objects import (
     LINK,
     LINK_ACCOUNT,
     LINK_ETAG,
@@ -24,7 +24,6 @@ from proxy.large import (
     listed_etag,
     read_permitted,
 )
-from proxy.store.record import BodyDigest, Draft, Found, ObjectName
 from proxy.swift import condition, draft
 from proxy.swift.auth import at_commit, reader
 from proxy.swift.call import Call
@@ -33,6 +32,7 @@ from proxy.swift.names import check_account_header, check_object, decode, quoted
 from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date
 from proxy.swift.versioning import headers_of
+from store.record import BodyDigest, Draft, Found, ObjectName
 
 TARGET = b"x-symlink-target"
 ACCOUNT = b"x-symlink-target-account"

@@ -10,11 +10,8 @@ from collections.abc import Mapping
 from core.errors import NotFound
 from core.http.server import Response
 from proxy.access import acl, ownership
-from proxy.archive import DELETED_TYPE, draft_of
+from proxy.archive_names import DELETED_TYPE, draft_of
 from proxy.snapshot import Snapshot
-from proxy.store.port import Check
-from proxy.store.record import Found, ObjectName, ObjectRecord
-from proxy.store.versions import ATTRIBUTE, NULL
 from proxy.swift import condition, versioning
 from proxy.swift.auth import at_commit, authorise_in, may_copy_tags
 from proxy.swift.call import Call
@@ -22,6 +19,9 @@ from proxy.swift.errors import HTML, SwiftError
 from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date
 from proxy.swift.versioning import shown, version_of
+from store.contract import Check
+from store.record import Found, ObjectName, ObjectRecord
+from store.versions import ATTRIBUTE, NULL
 
 TAGS = "s3:tags"
 

@@ -11,14 +11,14 @@ from urllib.parse import quote
 
 import msgspec
 
-from proxy.archive import ARCHIVE, DELETED_TYPE, HISTORY, STACK, Archive, archive_of
-from proxy.store import lock
-from proxy.store.record import ObjectRecord, ObjectRow, Summary, VersionRow, VersionSummary
-from proxy.store.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
+from proxy.archive_names import ARCHIVE, DELETED_TYPE, HISTORY, STACK, Archive, archive_of
 from proxy.swift.errors import SwiftError
 from proxy.swift.listing import object_entries
 from proxy.swift.names import check_container, decode
 from proxy.swift.query import is_true
+from store import object_lock
+from store.record import ObjectRecord, ObjectRow, Summary, VersionRow, VersionSummary
+from store.versions import ATTRIBUTE, ENABLED, ID_BYTES, NULL, SUSPENDED
 
 LISTING = "versions"
 PARAMETER = "version-id"
@@ -114,7 +114,7 @@ def check(change: dict[str, str | None], attributes: Mapping[str, str]) -> None:
     if change.get(ATTRIBUTE) == SUSPENDED:
         if ATTRIBUTE not in attributes:
             del change[ATTRIBUTE]
-        elif lock.BUCKET in attributes:
+        elif object_lock.BUCKET in attributes:
             raise SwiftError(409, "Versioning cannot be disabled on a container with object lock.")
     has_versions = change.get(ATTRIBUTE) or attributes.get(ATTRIBUTE)
     has_archive = change[ARCHIVE] if ARCHIVE in change else attributes.get(ARCHIVE)

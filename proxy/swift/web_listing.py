@@ -10,9 +10,9 @@ from html import escape
 from typing import NamedTuple
 from urllib.parse import quote
 
-from proxy.store.record import ObjectRow, Summary
 from proxy.swift.query import is_true
 from proxy.swift.timestamp import iso_second
+from store.record import ObjectRow, Summary
 
 DIRECTORY = "application/directory"
 POLICY = (

@@ -10,15 +10,15 @@ import pytest
 from core.errors import Conflict, NotFound, PreconditionFailed, Refused
 from core.limits import INLINE_BYTES_MAX
 from core.real import RealEnv
-from proxy.archive import ARCHIVE, DELETED_TYPE
-from proxy.archiving import ArchivingStore
-from proxy.encryption.default import ATTRIBUTE as ENCRYPTION
-from proxy.encryption.default import Default, kept
-from proxy.encryption.master import FixedMasters, StoredKeys
-from proxy.encryption.seal import CUSTOMER, Method
+from proxy.archive_names import ARCHIVE, DELETED_TYPE
+from proxy.archiving_store import ArchivingStore
+from proxy.encryption.bucket_default import ATTRIBUTE as ENCRYPTION
+from proxy.encryption.bucket_default import Default, kept
+from proxy.encryption.envelope import CUSTOMER, Method
+from proxy.encryption.master_keys import FixedMasters, StoredKeys
 from proxy.encryption.store import Asked, EncryptedStore
-from proxy.store.port import Store
-from proxy.store.record import Draft, ListQuery, ObjectName, ObjectRecord
+from store.contract import Store
+from store.record import Draft, ListQuery, ObjectName, ObjectRecord
 from tests.contract.test_store import A, C, OnStore, on_store, put, read, refused, where
 
 __all__ = ["on_store"]

@@ -15,9 +15,9 @@ import pytest
 from core.errors import Conflict, NotFound, PreconditionFailed, Refused
 from core.limits import INLINE_BYTES_MAX, STRIPE_BYTES
 from core.real import RealEnv
-from proxy.encryption.default import Default
-from proxy.store.port import Store
-from proxy.store.record import (
+from proxy.encryption.bucket_default import Default
+from store.contract import Store
+from store.record import (
     PARTS,
     STORAGE_CLASS,
     UPLOADS,

@@ -10,8 +10,9 @@ import pytest
 
 from core.errors import Conflict, NotFound, Refused
 from core.limits import INLINE_BYTES_MAX
-from proxy import large
-from proxy.store.lock import (
+from proxy import large_objects
+from store.contract import Change, Deleted, Store, VersionDelete
+from store.object_lock import (
     BUCKET,
     COMPLIANCE,
     GOVERNANCE,
@@ -21,14 +22,13 @@ from proxy.store.lock import (
     bucket_attribute,
     retention,
 )
-from proxy.store.port import Change, Deleted, Store, VersionDelete
-from proxy.store.record import Draft, Found, ListQuery, ObjectRecord
+from store.record import Draft, Found, ListQuery, ObjectRecord
 from tests.contract.test_store import A, C, OnStore, body_of, on_store, put, read, refused, where
 
 __all__ = ["on_store"]
 K = where("key")
 SIZES = (3, INLINE_BYTES_MAX + 1)
-MARKS = (large.SLO, large.DLO, large.LINK)
+MARKS = (large_objects.SLO, large_objects.DLO, large_objects.LINK)
 
 
 async def enable(store: Store, state: str = "enabled") -> None:

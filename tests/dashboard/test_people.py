@@ -12,7 +12,7 @@ import yaml
 from authd import grants, roles, users
 from dashboard.people import grants_of, roles_of
 from dashboard.projects import RESOURCES, Limit, heading
-from proxy.store.record import Draft, ObjectName
+from store.record import Draft, ObjectName
 from tests.console_site import ConsoleSite, Person
 from tests.dashboard.visitor import Seen
 

@@ -20,7 +20,7 @@ from dashboard.permissions import (
 )
 from proxy.access.decision import Question, decide
 from proxy.access.principal import ANONYMOUS
-from proxy.access.public_block import ALL, ATTRIBUTE
+from proxy.access.public_access_block import ALL, ATTRIBUTE
 
 SWITCHES = frozenset({"IgnorePublicAcls", "RestrictPublicBuckets"})
 PROJECT = "b" * 32

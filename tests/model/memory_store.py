@@ -1,4 +1,4 @@
-"""The executable specification of `proxy.store.port.Store`: one dictionary, no faults.
+"""The executable specification of `store.contract.Store`: one dictionary, no faults.
 
 It is the reference model of the contract suite, and the store under the dialects' unit tests.
 """
@@ -17,11 +17,12 @@ import msgspec
 
 from core.env import Buffer
 from core.errors import Conflict, NotFound, PreconditionFailed, Refused, RingstackError
-from proxy.store import version_order
-from proxy.store.lock import check_change, check_removal, check_whole, is_locked, with_default
-from proxy.store.names import check_names, version_summary
-from proxy.store.port import AttributeChange, Change, Check, Choose, Deleted, Finish, VersionDelete
-from proxy.store.record import (
+from ring.policy import Policy
+from store import version_order
+from store.contract import AttributeChange, Change, Check, Choose, Deleted, Finish, VersionDelete
+from store.names import check_names, version_summary
+from store.object_lock import check_change, check_removal, check_whole, is_locked, with_default
+from store.record import (
     OBJECTS,
     PARTS,
     AccountInfo,
@@ -42,8 +43,7 @@ from proxy.store.record import (
     VersionRow,
     Versions,
 )
-from proxy.store.versions import is_gone
-from ring.policy import Policy
+from store.versions import is_gone
 
 
 class Entry(NamedTuple):

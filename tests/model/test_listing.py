@@ -17,9 +17,9 @@ from objectd.index.listing import Pager, list_page
 from objectd.index.memory import MemoryIndex
 from objectd.index.rows import RegisterRow
 from objectd.log.record import Place
-from proxy.store.majority import Majority, plain
-from proxy.store.ranges import ListedRow, _Merge
-from proxy.store.record import ListQuery
+from store.majority import Majority, plain
+from store.ranges import ListedRow, _Merge
+from store.record import ListQuery
 from tests.model.memory_store import select
 from tests.virtual import World, run
 

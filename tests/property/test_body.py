@@ -10,10 +10,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from core.limits import INLINE_BYTES_MAX, STRIPE_BYTES
-from proxy.store.blobs import Written
-from proxy.store.body import BodyWriter, read_extents, slice_extents
-from proxy.store.record import Extent, stripe_id
 from ring.policy import Policy
+from store.blobs import Written
+from store.body import BodyWriter, read_extents, slice_extents
+from store.record import Extent, stripe_id
 from tests.virtual import World, run
 
 POLICY = Policy(0, "p", "replicated", replicas=3)

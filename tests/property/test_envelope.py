@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from core.ballot import ZERO, clock_of, make_ballot
 from core.limits import LINEAGE_MAX, LINEAGE_WINDOW_US
-from proxy.store.envelope import EMPTY, NIL, Envelope, descend, knows, seal, unseal
+from store.envelope import EMPTY, NIL, Envelope, descend, knows, seal, unseal
 
 steps = st.lists(
     st.tuples(st.integers(1, LINEAGE_WINDOW_US // 3), st.integers(0, 3)), min_size=1, max_size=120

@@ -8,9 +8,9 @@ from hypothesis import strategies as st
 from core.ballot import ZERO, make_ballot
 from core.rpc.frame import Frame
 from objectd import wire
-from proxy.store import propose
-from proxy.store.majority import plain
-from proxy.store.propose import Blocked, Fenced, Seen
+from store import propose
+from store.majority import plain
+from store.propose import Blocked, Fenced, Seen
 
 COUNTS = (1, 2, 3, 4, 5)
 BALLOTS = [ZERO, *(make_ballot(0, n, 1) for n in range(1, 4))]

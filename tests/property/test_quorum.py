@@ -5,9 +5,9 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proxy.store.layout import layout_for
-from proxy.store.quorum import BlobWrite, Send
 from ring.policy import Policy
+from store.layout import layout_for
+from store.quorum import BlobWrite, Send
 
 
 @st.composite

@@ -8,13 +8,24 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from core.errors import Refused
-from proxy.s3 import acl, checksum, chunked, condition, form, policy, route, sigv4, tagging, xml
+from proxy.s3 import (
+    acl,
+    checksum,
+    chunked,
+    condition,
+    form,
+    post_policy,
+    route,
+    sigv4,
+    tagging,
+    xml,
+)
 from proxy.s3 import range as range_
 from proxy.s3.chunked import Chain, Decoder
+from proxy.s3.continuation_token import decode_token, encode_token
 from proxy.s3.copy import copy_source
 from proxy.s3.errors import S3Error, of_failure
 from proxy.s3.sigv4 import Message
-from proxy.s3.token import decode_token, encode_token
 
 LINE = st.text(st.characters(max_codepoint=255), max_size=200)
 TARGET = st.text(
@@ -424,9 +435,9 @@ def test_policies_parse_or_are_refused(document, raw):
     import base64
     import json
 
-    refuses_or_returns(policy.parse, raw)
+    refuses_or_returns(post_policy.parse, raw)
     told = refuses_or_returns(
-        policy.parse, base64.b64encode(json.dumps(document).encode()).decode()
+        post_policy.parse, base64.b64encode(json.dumps(document).encode()).decode()
     )
     if told is not None:
         refuses_or_returns(told.check, {"key": "k"}, NOW_S)
@@ -434,7 +445,7 @@ def test_policies_parse_or_are_refused(document, raw):
     digest = hashlib.sha256(raw.encode()).hexdigest()
 
     def verify(given):
-        return policy.verify(given, secret=SECRET, region="us-east-1")
+        return post_policy.verify(given, secret=SECRET, region="us-east-1")
 
     assert refuses_or_returns(verify, fields) is None
     for name in ("signature", "awsaccesskeyid"):

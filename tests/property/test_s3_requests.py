@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from core.http.server import Body, Request
-from proxy.s3.front import S3Front
+from proxy.s3.app import S3Front
 from proxy.s3.xml import parse
 from tests.model.memory_store import MemoryStore
 from tests.static_gate import StaticGate

@@ -16,23 +16,23 @@ from hypothesis import strategies as st
 
 from core.errors import Refused
 from proxy.access import container_acl as acl
-from proxy.large import Segment, decode_manifest, encode_manifest
-from proxy.store.record import ContainerInfo, ContainerRecord, ContainerRow, ObjectRow, Summary
+from proxy.large_objects import Segment, decode_manifest, encode_manifest
 from proxy.swift import (
     accept,
-    archive,
     draft,
     form,
     listing,
     manifest,
     metadata,
     ranges,
+    tar_reader,
     tempurl,
 )
 from proxy.swift.errors import SwiftError
 from proxy.swift.names import parse_path, quoted, split_pair
 from proxy.swift.query import list_query, parse_query
 from proxy.swift.timestamp import http_date, iso, parse_http_date, x_timestamp
+from store.record import ContainerInfo, ContainerRecord, ContainerRow, ObjectRow, Summary
 
 ASCII = st.text(st.characters(max_codepoint=127), max_size=60)
 TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=40)
@@ -342,7 +342,7 @@ async def pieces(data, size):
 
 
 async def unpack(data, size, form="tar"):
-    tar = archive.Archive(archive.inflated(pieces(data, size), form))
+    tar = tar_reader.Archive(tar_reader.inflated(pieces(data, size), form))
     found = []
     while (entry := await tar.next()) is not None:
         found.append((entry.name, b"".join([chunk async for chunk in tar.body()])))

@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 
 from core.http.server import Body, Request, Response
 from core.real import RealEnv
-from proxy.store.record import Draft, ObjectName
-from proxy.swift.front import SwiftFront
+from proxy.swift.app import SwiftFront
 from ring.policy import Policy
+from store.record import Draft, ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.static_gate import Claims, RootCredentials, StaticGate, seal
 

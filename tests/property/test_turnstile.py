@@ -7,7 +7,7 @@ import asyncio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from proxy.store.turnstile import Turnstile
+from store.keyed_lock import Turnstile
 from tests.virtual import World, run
 
 visitors = st.lists(

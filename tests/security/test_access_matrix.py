@@ -18,7 +18,7 @@ import yaml
 from computed.placement.app import routes_of as placement_routes
 from core.api.action import Actions
 from core.api.route import Route, RouteTable
-from proxy.swift import front
+from proxy.swift import app as swift_app
 from tests.access.cloud import SERVICES, Cloud, Reply
 from tests.access.things import PLACE
 from tests.api.test_tempest_compute import memory_hosts
@@ -124,7 +124,7 @@ def test_every_changing_operation_has_a_row(tmp_path: Path) -> None:
         listed[row.service].add((row.method, route.path, action))
     for service, table in tables.items():
         assert listed[service] == changing(table)
-    levels = enumerate((front.ACCOUNT, front.CONTAINER, front.OBJECT), 1)
+    levels = enumerate((swift_app.ACCOUNT, swift_app.CONTAINER, swift_app.OBJECT), 1)
     swift = {(method, depth) for depth, table in levels for method in table}
     assert listed["object"] == {one for one in swift if one[0] not in READING}
 

@@ -13,8 +13,8 @@ from core.auth.access_rules import AccessRule, permits
 from core.auth.identity import Identity as Verified
 from core.http.server import Body, Request
 from core.real import RealEnv
-from proxy.identity import caller_of
-from proxy.swift.front import SwiftFront
+from proxy.caller import caller_of
+from proxy.swift.app import SwiftFront
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
 from tests.static_gate import RootCredentials, StaticGate

@@ -26,7 +26,7 @@ from imaged.formats.vmdk import descriptor_problems
 from imaged.worker import SIDE_BY_SIDE
 from proxy.s3.errors import S3Error
 from proxy.s3.form import Form, boundary_of
-from proxy.swift.archive import Archive, inflated
+from proxy.swift.tar_reader import Archive, inflated
 from tests.databases import opened
 from tests.image_site import ImageSite
 

@@ -14,11 +14,11 @@ import pytest
 
 from core.errors import Conflict, RingstackError, UnknownOutcome
 from core.limits import STRIPE_BYTES
-from proxy.store import envelope
-from proxy.store.cluster import Replicas
-from proxy.store.record import Draft
-from proxy.store.registers import NewRecord, Register, Stored
-from proxy.store.round import Round
+from store import envelope
+from store.cluster import Replicas
+from store.record import Draft
+from store.registers import NewRecord, Register, Stored
+from store.round import Round
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
 BODY = bytes(range(256)) * 200

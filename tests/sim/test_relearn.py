@@ -10,11 +10,11 @@ import pytest
 
 from core.errors import NotFound, Unavailable
 from objectd import wire
-from proxy.repair import relearn
-from proxy.repair.agent import heal
-from proxy.repair.pace import Pace
-from proxy.store.cluster import Target
 from sim.cluster import ObjectNode
+from store.cluster import Target
+from store.repair import resync
+from store.repair.agent import heal
+from store.repair.throttle import Pace
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
 NAMES = [f"photo {number:02}" for number in range(20)]
@@ -255,7 +255,7 @@ def test_who_did_not_say_whether_he_is_in_doubt_is_asked_again(
         one, other = await harm_two_disks(cloud)
         one.start()
         await asyncio.sleep(3)
-        ask = relearn._doubts
+        ask = resync._doubts
 
         async def late(target: Target) -> dict[int, int]:
             try:
@@ -265,7 +265,7 @@ def test_who_did_not_say_whether_he_is_in_doubt_is_asked_again(
                     other.start()
                     await asyncio.sleep(1)
 
-        monkeypatch.setattr(relearn, "_doubts", late)
+        monkeypatch.setattr(resync, "_doubts", late)
         await learn_all(cloud, one, other)
         assert await cloud.get("scarce") == b"of two"
 

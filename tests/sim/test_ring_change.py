@@ -15,16 +15,16 @@ import pytest
 
 from core.errors import NotFound
 from objectd import wire
-from proxy.repair.pace import Pace
-from proxy.repair.peers import ask
-from proxy.repair.relearn import relearn
-from proxy.store import names
-from proxy.store.record import OBJECTS, BodyDigest, Draft, ObjectName
-from proxy.store.verbs import ClusterStore
 from ring.build import build
 from sim.cluster import KeeperNode, ObjectNode, SimCluster, ring_device
 from sim.faults import quiet
 from sim.mutants import SCHEDULED
+from store import names
+from store.cluster_store import ClusterStore
+from store.record import OBJECTS, BodyDigest, Draft, ObjectName
+from store.repair.peers import ask
+from store.repair.resync import relearn
+from store.repair.throttle import Pace
 from tests.sim.test_once import HISTORIES
 from tests.virtual import World, run
 

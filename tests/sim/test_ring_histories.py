@@ -8,10 +8,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 import pytest
 
-from proxy.store.record import BodyDigest, Draft, ObjectName
 from ring.build import build
 from sim.cluster import SimCluster, make_draft, ring_device
 from sim.faults import quiet
+from store.record import BodyDigest, Draft, ObjectName
 from tests.virtual import World, run
 
 ACCOUNT = "AUTH_years"

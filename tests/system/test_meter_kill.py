@@ -14,8 +14,8 @@ from core.real import RealEnv
 from meterd.contract import Incoming
 from meterd.daemon_measures import DaemonMeasures
 from meterd.store.points import RingPoints
-from proxy.connect import connect
-from proxy.store.verbs import ClusterStore
+from store.cluster_store import ClusterStore
+from store.connect import connect
 from tests.running_cloud import RunningCloud, kill
 
 pytestmark = pytest.mark.slow

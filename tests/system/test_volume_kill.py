@@ -18,9 +18,9 @@ import pytest
 
 from core.installation import Installation
 from core.real import RealEnv
-from proxy.connect import connect
-from proxy.store.verbs import ClusterStore
 from sim.block_model import content_of
+from store.cluster_store import ClusterStore
+from store.connect import connect
 from tests.running_cloud import RunningCloud, kill
 from tests.system.volume_writer import BLOCKS, plan
 from volume.keys import MemoryKeys

@@ -13,9 +13,9 @@ from pathlib import Path
 
 from core.installation import Installation
 from core.real import RealEnv
-from proxy.connect import connect
-from proxy.store.verbs import ClusterStore
 from sim.block_model import block_data
+from store.cluster_store import ClusterStore
+from store.connect import connect
 from volume.keys import MemoryKeys
 from volume.library import volumes_on
 from volume.port import BLOCK_BYTES, Fenced

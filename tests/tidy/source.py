@@ -23,6 +23,7 @@ PACKAGES = (
     "dashboard",
     "ring",
     "objectd",
+    "store",
     "proxy",
     "volume",
     "noded",

@@ -37,12 +37,12 @@ VALUES = {
     "meterd.metrics.reading.Asked",
     "objectd.index.interface.BAD_ROW",
     "objectd.index.interface.Index",
-    "proxy.large.DYNAMIC_SEGMENTS_MAX",
-    "proxy.large.LINKS_MAX",
-    "proxy.large.LINK_SUFFIX",
-    "proxy.large.Segment",
-    "proxy.store.port.Check",
-    "proxy.store.registers.NewRecord",
+    "proxy.large_objects.DYNAMIC_SEGMENTS_MAX",
+    "proxy.large_objects.LINKS_MAX",
+    "proxy.large_objects.LINK_SUFFIX",
+    "proxy.large_objects.Segment",
+    "store.contract.Check",
+    "store.registers.NewRecord",
     "proxy.swift.errors.SwiftError",
     "proxy.swift.errors.status_line",
     "proxy.swift.errors.status_of",
@@ -111,7 +111,7 @@ def calls_urandom(module: Module) -> bool:
 
 
 @pytest.mark.parametrize(
-    "package", ["core", "authd", "apid", "dashboard", "ring", "objectd", "proxy"]
+    "package", ["core", "authd", "apid", "dashboard", "ring", "objectd", "store", "proxy"]
 )
 def test_clocks_chance_threads_and_processes_come_through_the_door(package: str) -> None:
     """So that the simulator owns them."""

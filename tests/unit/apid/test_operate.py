@@ -18,9 +18,9 @@ from apid.operate.slow_requests import slowest, traced
 from cli.rebalance import describe
 from core.api.route import PUBLIC
 from objectd.wire import DeviceStatus
-from proxy.repair.plan import Table
-from proxy.store.record import ObjectName
 from ring.goal import Goal
+from store.record import ObjectName
+from store.repair.plan import Table
 from tests.compute_site import ComputeSite
 from tests.local_cluster import ring_of
 from tests.operate_site import ACCOUNT, OperateSite

@@ -11,7 +11,7 @@ import pytest
 from apid.stacks import roles_of, token_of
 from core.auth.authenticator import Authenticator
 from core.auth.service_token import ServiceIdentity
-from proxy.identity import caller_of
+from proxy.caller import caller_of
 from tests.identity_site import IdentitySite
 
 

@@ -29,10 +29,10 @@ from objectd.log.writer import segment_path
 from objectd.main import open_device
 from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer
-from proxy.store.cluster import Cluster
-from proxy.store.record import ObjectName
-from proxy.store.verbs import ClusterStore
 from ring.store import RingStore
+from store.cluster import Cluster
+from store.cluster_store import ClusterStore
+from store.record import ObjectName
 from tests.local_cluster import LocalCluster
 from tests.unit.cli.test_install import made
 from tests.unit.proxy_repair.test_repair import draft, pieces, repair

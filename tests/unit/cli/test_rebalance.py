@@ -7,9 +7,9 @@ import dataclasses
 from apid.operate.live import Live, bytes_of_moves, health
 from cli.rebalance import show_health
 from objectd.wire import PiecesRow
-from proxy.rebalance.measure import measure
-from proxy.repair.plan import Table
 from ring.build import build, build_all
+from store.rebalance.measure import measure
+from store.repair.plan import Table
 from tests.model import rings
 
 

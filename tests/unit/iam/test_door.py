@@ -12,7 +12,7 @@ from core.errors import Unavailable
 from core.http.server import Request
 from core.rpc.service_server import CALLER, request_of
 from core.rpc.service_wire import CallHead
-from proxy.relay import ORIGIN, Origin, Relay, service_of
+from proxy.iam_relay import ORIGIN, Origin, Relay, service_of
 from tests.iam_site import HOST, IamSite
 
 BODY = b"Action=GetCallerIdentity&Version=2011-06-15"

@@ -14,7 +14,7 @@ from meterd.contract import Incoming
 from meterd.points import MemoryPoints, Points
 from meterd.store import ACCOUNT
 from meterd.store.points import RingPoints
-from proxy.store.record import ListQuery
+from store.record import ListQuery
 from tests.identity_site import MovableEnv
 from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore

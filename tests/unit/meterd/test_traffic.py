@@ -20,8 +20,8 @@ from meterd.collection.levels import IS_BUCKET, Levels
 from meterd.collection.register import Register
 from meterd.collection.settings import SettingsFile
 from meterd.service import Account
-from proxy.store.record import Draft, ObjectName
 from proxy.traffic import PLACE, Traffic
+from store.record import Draft, ObjectName
 from tests.alarm_definitions import threshold
 from tests.compute_site import PROJECTS
 from tests.meter_site import MeterLink, MeterSite

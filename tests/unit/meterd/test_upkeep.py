@@ -17,7 +17,7 @@ from meterd.store.block import BlockWriter, Index
 from meterd.store.manifest import Manifest
 from meterd.store.merging import merge_from, parts_of
 from meterd.store.points import RingPoints
-from proxy.store.record import ListQuery
+from store.record import ListQuery
 from tests.identity_site import MovableEnv
 from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore

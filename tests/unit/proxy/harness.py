@@ -14,12 +14,12 @@ from urllib.parse import parse_qsl
 
 from core.http.server import Body, Request
 from core.real import RealEnv
-from proxy.archiving import ArchivingStore
-from proxy.identity import AccessKey, Holder
-from proxy.s3.front import S3Front
-from proxy.store.record import ObjectName
-from proxy.swift.front import SwiftFront
+from proxy.archiving_store import ArchivingStore
+from proxy.caller import AccessKey, Holder
+from proxy.s3.app import S3Front
+from proxy.swift.app import SwiftFront
 from ring.policy import Policy
+from store.record import ObjectName
 from tests.encrypted import encrypted
 from tests.model.memory_store import MemoryStore
 from tests.static_gate import RootCredentials, StaticGate

@@ -13,14 +13,14 @@ from core.auth.identity import Identity as Verified
 from core.http.server import Request
 from core.real import RealEnv
 from proxy.access.principal import canonical_id
-from proxy.archiving import ArchivingStore
-from proxy.directory import Directory
-from proxy.identity import AccessKey, Identity
-from proxy.large import Segment, encode_manifest
-from proxy.s3.front import S3Front
-from proxy.store.record import Draft, ObjectName
-from proxy.swift.front import SwiftFront
+from proxy.archiving_store import ArchivingStore
+from proxy.bucket_directory import Directory
+from proxy.caller import AccessKey, Identity
+from proxy.large_objects import Segment, encode_manifest
+from proxy.s3.app import S3Front
+from proxy.swift.app import SwiftFront
 from ring.policy import Policy
+from store.record import Draft, ObjectName
 from tests.model.memory_store import MemoryStore
 from tests.static_gate import RootCredentials, StaticGate
 from tests.unit.proxy_s3.signer import Signer

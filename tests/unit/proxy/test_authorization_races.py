@@ -11,7 +11,7 @@ import json
 
 import pytest
 
-from proxy.store.record import Draft
+from store.record import Draft
 from tests.unit.proxy.harness import Harness, allow, deny, tagging, where
 from tests.unit.proxy.test_authorisation import OWN
 

@@ -14,11 +14,11 @@ from core.http.server import Request, Response
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
 from core.real import RealEnv
-from proxy.front import Front, is_swift
-from proxy.gate import Login
-from proxy.identity import AccessKey
-from proxy.s3.front import S3Front
-from proxy.swift.front import SwiftFront
+from proxy.authenticator import Login
+from proxy.caller import AccessKey
+from proxy.router import Front, is_swift
+from proxy.s3.app import S3Front
+from proxy.swift.app import SwiftFront
 from tests.model.memory_store import MemoryStore
 from tests.static_gate import RootCredentials, StaticGate
 

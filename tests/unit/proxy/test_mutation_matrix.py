@@ -15,17 +15,17 @@ import proxy
 from proxy.s3 import control
 from proxy.s3.expiration import Expiration
 from proxy.s3.route import OPERATIONS
-from proxy.store import lock
-from proxy.store.port import Store
-from proxy.store.record import ListQuery
-from proxy.swift import front
+from proxy.swift import app as swift_app
+from store import object_lock
+from store.contract import Store
+from store.record import ListQuery
 from tests.unit.proxy.harness import TEMP_URL_KEY, Harness, deny, where
 from tests.unit.proxy.mutations import MUTATIONS, Fixture
 from tests.unit.proxy.test_authorisation import OWN
 
 ORIGINAL = b"original"
 VERSIONED = {"versioning": "enabled"}
-LOCKING = {**VERSIONED, lock.BUCKET: "{}"}
+LOCKING = {**VERSIONED, object_lock.BUCKET: "{}"}
 REJECTED = {401, 403}
 each_mutation = pytest.mark.parametrize("name", MUTATIONS)
 
@@ -52,7 +52,7 @@ def prepare(cloud: Harness, before=None, after=None, headers=None) -> Fixture:
 
 def let_time_pass(cloud: Harness) -> None:
     """Let every expiry pass, apply the lifecycle rules, and drop the caches."""
-    cloud.elapsed_us += 3 * lock.DAY_US
+    cloud.elapsed_us += 3 * object_lock.DAY_US
     cloud.run(Expiration(cloud.env, cloud.store).one_pass(cloud.env.wall_us() + cloud.elapsed_us))
     cloud.rebuild_fronts()
 
@@ -113,9 +113,9 @@ def test_a_locked_version_is_immutable(cloud, name, kind):
         )
         record = found.record
         # S3 lets tags, the ACL and the legal hold of a locked version change.
-        mutable = {"s3:tags", "s3:acl"} | ({lock.HOLD} if name == "s3 legal hold" else set())
+        mutable = {"s3:tags", "s3:acl"} | ({object_lock.HOLD} if name == "s3 legal hold" else set())
         if name == "s3 retention" and kind == "legal hold":
-            mutable |= {lock.MODE, lock.UNTIL}
+            mutable |= {object_lock.MODE, object_lock.UNTIL}
         attributes = {k: v for k, v in record.attributes.items() if k not in mutable}
         return found.inline, record.modified_us, record.content_type, record.expires_s, attributes
 
@@ -186,9 +186,9 @@ def test_the_matrix_has_every_mutating_route():
     routes = {name for name, row in OPERATIONS.items() if row.built and row.method not in reads}
     tables = {
         "control": control.OPERATIONS,
-        "account": front.ACCOUNT,
-        "container": front.CONTAINER,
-        "object": front.OBJECT,
+        "account": swift_app.ACCOUNT,
+        "container": swift_app.CONTAINER,
+        "object": swift_app.OBJECT,
     }
     for level, table in tables.items():
         routes |= {f"{method} {level}" for method in table.keys() - reads}

@@ -9,9 +9,9 @@ import pytest
 
 from core.auth.identity import Identity as Verified
 from core.http.server import Request
-from proxy.identity import Identity
-from proxy.large import DLO
-from proxy.store.record import Draft, ObjectName
+from proxy.caller import Identity
+from proxy.large_objects import DLO
+from store.record import Draft, ObjectName
 from tests.unit.proxy.test_authorisation import HOST, OWN, PEOPLE, Store, opened, policy
 
 

@@ -9,7 +9,7 @@ from html import unescape
 import msgspec
 import pytest
 
-from proxy.store.record import Versions
+from store.record import Versions
 from tests.unit.proxy.harness import TEMP_URL_KEY, deny, temp_url_query, where
 
 

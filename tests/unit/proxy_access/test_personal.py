@@ -8,7 +8,7 @@ import pytest
 
 from core.errors import Refused
 from proxy.access.decision import decide, needs_object
-from proxy.access.personal import may_assume
+from proxy.access.identity_policy import may_assume
 from proxy.access.policy import parse_identity, parse_trust
 from proxy.access.principal import Principal
 from tests.unit.proxy_access.people import OWNER, READER, asked, document, policy, statement

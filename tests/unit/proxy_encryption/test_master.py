@@ -10,7 +10,8 @@ import pytest
 from core.auth import keyring
 from core.errors import Corrupt, PreconditionFailed, Refused, Unavailable
 from core.real import RealEnv
-from proxy.encryption.master import (
+from proxy.encryption.envelope import name_of
+from proxy.encryption.master_keys import (
     KEPT_MAX,
     REMEMBERED_US,
     FileMasters,
@@ -18,7 +19,6 @@ from proxy.encryption.master import (
     StoredKeys,
     keys_of,
 )
-from proxy.encryption.seal import name_of
 from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
 

@@ -12,14 +12,14 @@ import pytest
 
 from core.errors import Corrupt, Refused, RingstackError
 from core.limits import STRIPE_BYTES
-from proxy.encryption import seal
+from proxy.encryption import envelope
+from proxy.encryption.bucket_default import ATTRIBUTE, Default, kept
 from proxy.encryption.chunks import CHUNK_BYTES
-from proxy.encryption.default import ATTRIBUTE, Default, kept
-from proxy.encryption.master import FixedMasters, StoredKeys
-from proxy.encryption.seal import AES256, CUSTOMER, KMS, Method
+from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method
+from proxy.encryption.master_keys import FixedMasters, StoredKeys
 from proxy.encryption.store import Asked, EncryptedStore
-from proxy.store.record import PARTS, UPLOADS, BodyDigest, Draft, Found, ObjectName, PartMark
-from proxy.store.verbs import ClusterStore
+from store.cluster_store import ClusterStore
+from store.record import PARTS, UPLOADS, BodyDigest, Draft, Found, ObjectName, PartMark
 from tests.local_cluster import LocalCluster
 
 A, C = "AUTH_test", "safe"
@@ -104,7 +104,7 @@ def test_readers_see_plain_sizes_and_ranges(on_cluster, size: int) -> None:
         found = await store.get_object(where("o"))
         record = found.record
         assert (record.size, record.body_size) == (size, size)
-        assert seal.ATTRIBUTE in record.attributes
+        assert envelope.ATTRIBUTE in record.attributes
         for start, length in ((0, size), (size // 2, 5), (size - 1, 9), (CHUNK_BYTES - 1, 2)):
             if 0 <= start < size:
                 assert await read(store, found, start, length) == text(size)[start : start + length]
@@ -163,7 +163,7 @@ def test_without_the_customers_key_an_object_is_described_and_deleted_only(on_cl
             changed = await store.update_object(
                 where("o"), lambda record: Draft("x/y", {}, etag=record.etag)
             )
-            assert seal.ATTRIBUTE in changed.record.attributes
+            assert envelope.ATTRIBUTE in changed.record.attributes
             await store.delete_object(where("o"))
 
     on_cluster(work)
@@ -247,7 +247,7 @@ def test_exchanged_parts_are_refused(on_cluster) -> None:
 
 async def forge(below: ClusterStore, target: ObjectName, record: Any, inline: bytes) -> None:
     """A record as somebody would leave it who writes to devices."""
-    from proxy.store import names
+    from store import names
 
     entry = names.object_entry(record, inline)
     await below._mutate(target, lambda _: entry)
@@ -274,7 +274,7 @@ def test_a_layout_that_was_cut_or_turned_is_refused(on_cluster) -> None:
     async def work(store: EncryptedStore, below: ClusterStore) -> None:
         await upload(store, [text(MIDDLE), text(MIDDLE)])
         found = await below.get_object(where("big"))
-        sealed = seal.seal_of(found.record.attributes)
+        sealed = envelope.seal_of(found.record.attributes)
         assert sealed is not None
         one, other = found.record.manifest
         for extents, salts, runs in (
@@ -282,12 +282,12 @@ def test_a_layout_that_was_cut_or_turned_is_refused(on_cluster) -> None:
             ((one,), sealed.layout.salts[:16], ((MIDDLE, 1),)),
         ):
             layout = msgspec.structs.replace(sealed.layout, salts=salts, runs=runs)
-            attribute = seal.attribute_of(msgspec.structs.replace(sealed, layout=layout))
+            attribute = envelope.attribute_of(msgspec.structs.replace(sealed, layout=layout))
             record = msgspec.structs.replace(
                 found.record,
                 manifest=extents,
                 body_size=sum(extent.length for extent in extents),
-                attributes={seal.ATTRIBUTE: attribute},
+                attributes={envelope.ATTRIBUTE: attribute},
             )
             await forge(below, where("big"), record, b"")
             with pytest.raises(Corrupt):

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import pytest
 
-from proxy.rebalance.estimate import Estimate
+from store.rebalance.estimate import Estimate
 
 
 def run(joint_s: float, rate_bytes_s: float, parts: list[int]) -> tuple[list[Foretold], float]:

@@ -5,11 +5,11 @@ from __future__ import annotations
 import dataclasses
 
 from objectd import wire
-from proxy.rebalance.measure import measure, movement
-from proxy.repair.plan import Table
 from ring.build import build
 from ring.epoch import Epoch
 from sim.cluster import make_draft
+from store.rebalance.measure import measure, movement
+from store.repair.plan import Table
 from tests.model import rings
 
 DRAFT = rings.draft(rings.devices(1, 4, 1), part_power=3)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from core.limits import MIB
-from proxy.repair.pace import BUSY_BYTES_S_MIN, BUSY_CALLS_S, CALM_S, LATE_S, Pace
+from store.repair.throttle import BUSY_BYTES_S_MIN, BUSY_CALLS_S, CALM_S, LATE_S, Pace
 from tests.virtual import World, run
 
 

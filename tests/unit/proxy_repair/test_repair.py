@@ -13,12 +13,12 @@ import pytest
 
 from objectd import wire
 from objectd.index import rows
-from proxy.repair.agent import Done, heal, one_pass
-from proxy.repair.pace import Pace
-from proxy.store.cluster import Target
-from proxy.store.containers import OBJECTS
-from proxy.store.layout import layout_of
-from proxy.store.record import BodyDigest, Draft, ObjectName
+from store.cluster import Target
+from store.containers import OBJECTS
+from store.layout import layout_of
+from store.record import BodyDigest, Draft, ObjectName
+from store.repair.agent import Done, heal, one_pass
+from store.repair.throttle import Pace
 from tests.local_cluster import LocalCluster
 
 ACCOUNT = "AUTH_repair"

@@ -8,9 +8,9 @@ import math
 from itertools import permutations
 
 from objectd import wire
-from proxy.store.record import Draft, ObjectName
 from sim.cluster import SimCluster
 from sim.faults import quiet
+from store.record import Draft, ObjectName
 from tests.virtual import World, run
 
 ACCOUNT, CONTAINER = "AUTH_repair", "written"

@@ -9,7 +9,7 @@ import re
 from functools import partial
 from pathlib import Path
 
-from proxy.s3.front import HANDLERS
+from proxy.s3.app import HANDLERS
 from proxy.s3.route import OPERATIONS
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-s3.md"

@@ -13,7 +13,7 @@ from botocore.config import Config
 from core.http.server import HttpServer
 from core.limits import IDLE_TIMEOUT_S
 from core.real import RealEnv
-from proxy.s3.front import S3Front
+from proxy.s3.app import S3Front
 from proxy.s3.xml import Node
 from proxy.s3.xml import parse as parse_xml
 from ring.policy import Policy

@@ -8,8 +8,8 @@ import pytest
 from botocore.exceptions import ClientError
 
 from proxy.access.principal import canonical_id
-from proxy.directory import Directory
-from proxy.identity import Identity
+from proxy.bucket_directory import Directory
+from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.s3 import access
 from proxy.s3.call import Call

@@ -9,9 +9,9 @@ import itertools
 import pytest
 
 from core.real import RealEnv
-from proxy.encryption.default import Default
-from proxy.encryption.master import FixedMasters, StoredKeys
-from proxy.store.record import ObjectName
+from proxy.encryption.bucket_default import Default
+from proxy.encryption.master_keys import FixedMasters, StoredKeys
+from store.record import ObjectName
 from tests.encrypted import encrypted
 from tests.model.memory_store import MemoryStore
 from tests.unit.proxy_s3.site import CREDENTIALS, POLICIES, Site

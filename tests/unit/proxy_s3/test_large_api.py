@@ -6,9 +6,9 @@ import hashlib
 
 import pytest
 
-from proxy import large
-from proxy.large import Segment, encode_manifest, etag_of
-from proxy.store.record import BodyDigest, Draft, ObjectName
+from proxy import large_objects
+from proxy.large_objects import Segment, encode_manifest, etag_of
+from store.record import BodyDigest, Draft, ObjectName
 from tests.unit.proxy_s3.site import Site
 from tests.unit.proxy_s3.test_object_api import refusal
 
@@ -40,7 +40,7 @@ def static(site, s3, bucket):
     own = hashlib.md5(manifest).hexdigest()
     draft = Draft(
         "text/whole",
-        {large.SLO: "true", "meta:a": "b"},
+        {large_objects.SLO: "true", "meta:a": "b"},
         etag=f"{etag_of([segment.digest for segment in segments])}-{own}",
         size=len(WHOLE),
     )
@@ -109,7 +109,7 @@ def test_a_dynamic_large_object_reads_as_what_is_listed(site, s3, bucket):
     """Whatever is under the prefix now."""
     for number, part in enumerate(PARTS):
         s3.put_object(Bucket=bucket, Key=f"dyn/{number}", Body=part)
-    store(site, bucket, "dlo", b"", Draft("text/x", {large.DLO: f"{bucket}/dyn/"}))
+    store(site, bucket, "dlo", b"", Draft("text/x", {large_objects.DLO: f"{bucket}/dyn/"}))
     assert s3.get_object(Bucket=bucket, Key="dlo")["Body"].read() == WHOLE
     assert s3.head_object(Bucket=bucket, Key="dlo")["ContentLength"] == len(WHOLE)
 
@@ -117,14 +117,22 @@ def test_a_dynamic_large_object_reads_as_what_is_listed(site, s3, bucket):
 def test_a_link_reads_as_its_target(site, s3, bucket):
     """Bytes, type and metadata; a broken one is an error."""
     s3.put_object(Bucket=bucket, Key="t", Body=b"target", ContentType="a/b", Metadata={"m": "1"})
-    store(site, bucket, "link", b"", Draft("application/symlink", {large.LINK: f"{bucket}/t"}))
+    store(
+        site, bucket, "link", b"", Draft("application/symlink", {large_objects.LINK: f"{bucket}/t"})
+    )
     got = s3.get_object(Bucket=bucket, Key="link")
     assert (got["Body"].read(), got["ContentType"], got["Metadata"]) == (
         b"target",
         "a/b",
         {"m": "1"},
     )
-    store(site, bucket, "lost", b"", Draft("application/symlink", {large.LINK: f"{bucket}/none"}))
+    store(
+        site,
+        bucket,
+        "lost",
+        b"",
+        Draft("application/symlink", {large_objects.LINK: f"{bucket}/none"}),
+    )
     assert refusal(s3.get_object, Bucket=bucket, Key="lost") == ("NoSuchKey", 404)
 
 

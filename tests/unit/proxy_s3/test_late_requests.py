@@ -18,10 +18,10 @@ from core.limits import GIB, MIB, OBJECT_BYTES_MAX
 from proxy import expirer
 from proxy.s3 import complete, copy, multipart, multipart_listing
 from proxy.s3.xml import parse
-from proxy.store import names
-from proxy.store.record import OBJECTS, PARTS, UPLOADS, Draft, ListQuery
-from proxy.store.verbs import ClusterStore
 from sim.uploads import Handler, call_of, completion
+from store import names
+from store.cluster_store import ClusterStore
+from store.record import OBJECTS, PARTS, UPLOADS, Draft, ListQuery
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, where
 
 BODY = bytes(range(256)) * 200

@@ -24,7 +24,7 @@ from proxy.s3.lifecycle import (
     rules_of,
 )
 from proxy.s3.xml import parse
-from proxy.store.record import ListQuery
+from store.record import ListQuery
 
 ALL = {"Prefix": ""}
 DAY_S = DAY_US // 1_000_000

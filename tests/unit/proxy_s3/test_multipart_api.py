@@ -7,7 +7,7 @@ import hashlib
 import pytest
 
 from core.errors import Unavailable
-from proxy.store.record import PARTS, UPLOADS, ListQuery
+from store.record import PARTS, UPLOADS, ListQuery
 from tests.unit.proxy_s3.test_object_api import refusal
 
 MIB = 1024 * 1024

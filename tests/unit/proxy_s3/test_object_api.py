@@ -9,7 +9,7 @@ from datetime import timedelta
 import pytest
 from botocore.exceptions import ClientError
 
-from proxy.store.record import ObjectName
+from store.record import ObjectName
 from tests.unit.proxy_s3.site import CREDENTIALS
 
 

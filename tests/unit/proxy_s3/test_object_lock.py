@@ -6,12 +6,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from proxy import large
+from proxy import large_objects
 from proxy.s3 import lock
 from proxy.s3.errors import S3Error
 from proxy.s3.xml import parse
-from proxy.store.lock import BucketLock
-from proxy.store.record import Draft
+from store.object_lock import BucketLock
+from store.record import Draft
 from tests.unit.proxy_s3.test_large_api import store
 from tests.unit.proxy_s3.test_object_api import refusal
 
@@ -261,7 +261,9 @@ def test_times_keep_their_zone_and_their_milliseconds():
 def test_what_reads_as_other_objects_do_cannot_be_locked(site, s3, bucket):
     """It was there before its bucket began to lock."""
     s3.put_bucket_versioning(Bucket=bucket, VersioningConfiguration={"Status": "Enabled"})
-    store(site, bucket, "link", b"", Draft("a/b", {large.LINK: f"{bucket}/k"}, etag="e" * 32))
+    store(
+        site, bucket, "link", b"", Draft("a/b", {large_objects.LINK: f"{bucket}/k"}, etag="e" * 32)
+    )
     put(s3, bucket)
     s3.put_object_lock_configuration(Bucket=bucket, ObjectLockConfiguration=rule(Days=1))
     about = {"Bucket": bucket, "Key": "link"}

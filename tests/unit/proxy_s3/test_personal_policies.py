@@ -9,7 +9,7 @@ import pytest
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from proxy.identity import AccessKey, Holder, Identity
+from proxy.caller import AccessKey, Holder, Identity
 from tests.unit.proxy_s3.site import Site
 
 ACCESS, SECRET = "AKIAEXAMPLE0000BOB00", "secret"

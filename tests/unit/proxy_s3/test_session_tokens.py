@@ -10,7 +10,7 @@ import requests
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from proxy.identity import AccessKey
+from proxy.caller import AccessKey
 from tests.unit.proxy_s3.site import Site
 
 ACCESS, SECRET, TOKEN = "ASIAEXAMPLE00000000A", "temporary/secret+", "sealed+/="

@@ -9,7 +9,7 @@ import json
 import pytest
 
 from core.auth.s3_signature import FOR_ORIGIN
-from proxy.identity import AccessKey, Identity
+from proxy.caller import AccessKey, Identity
 from tests.unit.proxy_s3.signer import NONE, UNSIGNED, Signer
 
 

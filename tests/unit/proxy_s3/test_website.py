@@ -183,7 +183,7 @@ def test_browsers_may_ask_for_parts_and_for_what_is_new(web):
 def test_a_website_may_have_pages_whose_paths_are_swifts_elsewhere(web, client):
     """The front in front of both dialects goes by the host first."""
     from core.http.server import Request
-    from proxy.front import is_swift
+    from proxy.router import is_swift
 
     host = f"{web.name}.s3-website.localhost".encode()
     assert not is_swift(Request("GET", "/v1/page.html", "", {b"host": host}))

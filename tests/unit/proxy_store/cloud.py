@@ -7,11 +7,11 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 from typing import Any
 
-from proxy.store.record import Draft, Found, ObjectName
-from proxy.store.verbs import ClusterStore
 from sim.cluster import POLICIES, SimCluster
 from sim.faults import quiet
 from sim.loop import SimLoop
+from store.cluster_store import ClusterStore
+from store.record import Draft, Found, ObjectName
 
 A, C = "AUTH_test", "photos"
 REPLICATED, ERASURE = POLICIES

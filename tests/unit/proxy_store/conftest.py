@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from proxy.store import hunt
+from store import hedged_read
 
 
 @pytest.fixture
 def patient_reads(monkeypatch: pytest.MonkeyPatch) -> None:
     """For tests that count reads: none is asked twice because the machine is busy."""
-    monkeypatch.setattr(hunt, "HEDGE_S", 10.0)
+    monkeypatch.setattr(hedged_read, "HEDGE_S", 10.0)

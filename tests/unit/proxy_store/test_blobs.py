@@ -12,9 +12,9 @@ from core.errors import Corrupt, Full, Unavailable
 from core.limits import MIB, STRIPE_BYTES
 from objectd import wire
 from objectd.device import FULL_RESERVE_BYTES
-from proxy.store.hunt import HEDGE_S
-from proxy.store.record import Draft, ObjectName
-from proxy.store.slowness import FULL_FOR_S
+from store.device_health import FULL_FOR_S
+from store.hedged_read import HEDGE_S
+from store.record import Draft, ObjectName
 from tests.local_cluster import LocalCluster
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, pieces, where
 

@@ -14,11 +14,11 @@ import pytest
 from core.errors import RingstackError, Unavailable
 from core.limits import KIB, MIB
 from objectd import wire
-from proxy.repair.agent import Done, one_pass
-from proxy.repair.pace import Pace
-from proxy.store.layout import FRAGMENT_BYTES_MIN, WHOLE, layout_of, whole_bytes_max
-from proxy.store.record import Extent
 from ring.policy import Policy
+from store.layout import FRAGMENT_BYTES_MIN, WHOLE, layout_of, whole_bytes_max
+from store.record import Extent
+from store.repair.agent import Done, one_pass
+from store.repair.throttle import Pace
 from tests.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.usefixtures("patient_reads")

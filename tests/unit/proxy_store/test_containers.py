@@ -8,10 +8,10 @@ import pytest
 
 from core.ballot import ZERO
 from core.errors import Conflict, NotFound, RingstackError, Stale
-from proxy.store.containers import Handle
-from proxy.store.purge import DELETED_RANGE
-from proxy.store.record import UPLOADS, Draft, ListQuery, ObjectName
-from proxy.store.registers import Decide, Mutated, Register
+from store.containers import Handle
+from store.purge import DELETED_RANGE
+from store.record import UPLOADS, Draft, ListQuery, ObjectName
+from store.registers import Decide, Mutated, Register
 from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud, pieces, where
 
 

@@ -9,8 +9,8 @@ import pytest
 
 from core.errors import Refused
 from objectd.index import rows
-from proxy.store.layout import layout_of
-from proxy.store.record import ListQuery
+from store.layout import layout_of
+from store.record import ListQuery
 from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud
 
 

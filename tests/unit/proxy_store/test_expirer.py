@@ -10,9 +10,9 @@ from msgspec.structs import replace
 from core.errors import NotFound
 from objectd import wire
 from proxy import expirer
-from proxy.store import names
-from proxy.store.containers import account_range_id
-from proxy.store.record import Draft, ListQuery, ObjectName
+from store import names
+from store.containers import account_range_id
+from store.record import Draft, ListQuery, ObjectName
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, pieces, where
 
 

@@ -14,10 +14,10 @@ import pytest
 from core.errors import Full, NotFound, Refused
 from objectd.device import FULL_RESERVE_BYTES
 from proxy import expirer
-from proxy.store import lock, versions
-from proxy.store.names import PART_LOOK_S
-from proxy.store.propose import Seen
-from proxy.store.record import VERSIONS, Draft, Found, ListQuery, ObjectName, ObjectRecord
+from store import object_lock, versions
+from store.names import PART_LOOK_S
+from store.propose import Seen
+from store.record import VERSIONS, Draft, Found, ListQuery, ObjectName, ObjectRecord
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, pieces, where
 
 K = where("o")
@@ -182,10 +182,10 @@ def test_a_default_retention_is_known_to_every_proxy_at_once() -> None:
 
         await versioning(cloud)
         assert not await put_elsewhere()
-        wanted = lock.BucketLock(lock.COMPLIANCE, days=1)
-        change = {lock.BUCKET: lock.bucket_attribute(wanted)}
+        wanted = object_lock.BucketLock(object_lock.COMPLIANCE, days=1)
+        change = {object_lock.BUCKET: object_lock.bucket_attribute(wanted)}
         await cloud.store.update_container(A, C, change)
-        assert lock.is_locked(await put_elsewhere(), now_s(cloud) * 1_000_000)
+        assert object_lock.is_locked(await put_elsewhere(), now_s(cloud) * 1_000_000)
 
     on_cloud(work)
 
@@ -223,9 +223,9 @@ def test_a_clock_that_leaps_ends_no_lock(monkeypatch: pytest.MonkeyPatch) -> Non
         wall_us = env.wall_us
         await versioning(cloud)
         await versioning(cloud, "suspended")
-        locked = lock.retention(lock.COMPLIANCE, wall_us() + 20 * lock.DAY_US)
+        locked = object_lock.retention(object_lock.COMPLIANCE, wall_us() + 20 * object_lock.DAY_US)
         assert await put(cloud, b"1", attributes=locked) == b""
-        monkeypatch.setattr(type(env), "wall_us", lambda _: wall_us() + 30 * lock.DAY_US)
+        monkeypatch.setattr(type(env), "wall_us", lambda _: wall_us() + 30 * object_lock.DAY_US)
         await refused(store.delete_version(K, b""))
         await refused(store.update_object(K, shorter))
         await refused(put(cloud, b"2"))
@@ -247,10 +247,10 @@ def test_nothing_locked_is_taken_for_expired(
         store, env = cloud.store, cloud.cluster.proxies[0].env
         await store.time.now_us()
         wall_us = env.wall_us
-        locked = lock.retention(lock.COMPLIANCE, wall_us() + 20 * lock.DAY_US)
+        locked = object_lock.retention(object_lock.COMPLIANCE, wall_us() + 20 * object_lock.DAY_US)
         await put(cloud, b"1" * 20_000, lives_s=86_400, attributes=locked)
         await versioning(cloud, state)
-        monkeypatch.setattr(type(env), "wall_us", lambda _: wall_us() + 30 * lock.DAY_US)
+        monkeypatch.setattr(type(env), "wall_us", lambda _: wall_us() + 30 * object_lock.DAY_US)
         with contextlib.suppress(Refused):  # a new null version cannot take its place
             await (store.delete_object(K) if deletes else put(cloud, b"2"))
         await store.prune_versions(K, lambda found: found)
@@ -297,10 +297,10 @@ def test_what_a_slow_clock_writes_is_retained_as_long(monkeypatch: pytest.Monkey
     async def work(cloud: Cloud) -> None:
         store, env = cloud.store, cloud.cluster.proxies[0].env
         await store.time.now_us()
-        rule = lock.bucket_attribute(lock.BucketLock(lock.COMPLIANCE, days=20))
-        await store.update_container(A, C, {"versioning": "enabled", lock.BUCKET: rule})
+        rule = object_lock.bucket_attribute(object_lock.BucketLock(object_lock.COMPLIANCE, days=20))
+        await store.update_container(A, C, {"versioning": "enabled", object_lock.BUCKET: rule})
         wall_us = env.wall_us
-        monkeypatch.setattr(type(env), "wall_us", lambda _: wall_us() - 30 * lock.DAY_US)
+        monkeypatch.setattr(type(env), "wall_us", lambda _: wall_us() - 30 * object_lock.DAY_US)
         version_id = await put(cloud, b"1")
         monkeypatch.setattr(type(env), "wall_us", lambda _: wall_us())
         with pytest.raises(Refused) as caught:

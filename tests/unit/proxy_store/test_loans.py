@@ -12,8 +12,8 @@ from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, Link, ServerConnection
 from core.shared_memory import open_memory
 from objectd import wire
-from proxy.store.loans import LENT_BYTES_MIN, LOANS_MAX, Loans
-from proxy.store.port import Draft, ObjectName
+from store.contract import Draft, ObjectName
+from store.shared_memory import LENT_BYTES_MIN, LOANS_MAX, Loans
 from tests.local_cluster import KEY, LocalCluster
 
 BODY = random.Random(5).randbytes(9_000_000)

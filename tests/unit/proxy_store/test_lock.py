@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 import pytest
 
 from core.errors import Corrupt, Refused
-from proxy.store import lock
-from proxy.store.lock import (
+from store import object_lock
+from store.object_lock import (
     COMPLIANCE,
     DAY_US,
     GOVERNANCE,
@@ -21,7 +21,7 @@ from proxy.store.lock import (
 
 NOW_US = 1_800_000_000_000_000
 LATER_US = NOW_US + DAY_US
-ON_HOLD = {lock.HOLD: lock.ON}
+ON_HOLD = {object_lock.HOLD: object_lock.ON}
 
 
 def is_removable(attributes: dict[str, str], now_us: int = NOW_US, *, bypass: bool = False) -> bool:
@@ -89,7 +89,7 @@ def test_a_hold_does_not_keep_the_retention_from_changing() -> None:
 
 def test_new_versions_get_what_the_bucket_says() -> None:
     def given(rule: BucketLock) -> dict[str, str]:
-        return default_retention({lock.BUCKET: lock.bucket_attribute(rule)}, NOW_US)
+        return default_retention({object_lock.BUCKET: object_lock.bucket_attribute(rule)}, NOW_US)
 
     assert given(BucketLock(GOVERNANCE, days=2)) == retention(GOVERNANCE, NOW_US + 2 * DAY_US)
     assert given(BucketLock()) == {}
@@ -98,25 +98,27 @@ def test_new_versions_get_what_the_bucket_says() -> None:
 
 def test_a_year_ends_on_the_same_day_whatever_its_length() -> None:
     def until(begin: datetime, years: int) -> datetime:
-        bucket = {lock.BUCKET: lock.bucket_attribute(BucketLock(COMPLIANCE, years=years))}
+        bucket = {
+            object_lock.BUCKET: object_lock.bucket_attribute(BucketLock(COMPLIANCE, years=years))
+        }
         given = default_retention(bucket, int(begin.timestamp()) * 1_000_000)
-        return datetime.fromtimestamp(int(given[lock.UNTIL]) / 1_000_000, UTC)
+        return datetime.fromtimestamp(int(given[object_lock.UNTIL]) / 1_000_000, UTC)
 
     assert until(datetime(2026, 11, 3, 5, tzinfo=UTC), 2) == datetime(2028, 11, 3, 5, tzinfo=UTC)
     assert until(datetime(2028, 2, 29, tzinfo=UTC), 1) == datetime(2029, 3, 1, tzinfo=UTC)
 
 
 def test_an_end_is_never_rounded_to_an_earlier_one() -> None:
-    assert retention(GOVERNANCE, 1_001)[lock.UNTIL] == "2000"
+    assert retention(GOVERNANCE, 1_001)[object_lock.UNTIL] == "2000"
 
 
 @pytest.mark.parametrize(
     "damaged",
     [
-        {lock.MODE: "COMPLIANCE"},
-        {lock.UNTIL: "5"},
-        {lock.MODE: "compliance", lock.UNTIL: "5"},
-        {lock.MODE: "COMPLIANCE", lock.UNTIL: "soon"},
+        {object_lock.MODE: "COMPLIANCE"},
+        {object_lock.UNTIL: "5"},
+        {object_lock.MODE: "compliance", object_lock.UNTIL: "5"},
+        {object_lock.MODE: "COMPLIANCE", object_lock.UNTIL: "soon"},
     ],
 )
 def test_a_retention_that_cannot_be_read_does_not_leave_a_version_unprotected(
@@ -129,9 +131,9 @@ def test_a_retention_that_cannot_be_read_does_not_leave_a_version_unprotected(
 def test_a_bucket_lock_that_cannot_be_read_is_an_error() -> None:
     for text in ("", "[]", '{"mode":"FOREVER","days":1}'):
         with pytest.raises(Corrupt):
-            default_retention({lock.BUCKET: text}, NOW_US)
+            default_retention({object_lock.BUCKET: text}, NOW_US)
 
 
 def test_only_lock_attributes_are_carried_over() -> None:
     held = retention(COMPLIANCE, LATER_US) | ON_HOLD
-    assert lock.kept(held | {"meta:colour": "blue"}) == held
+    assert object_lock.kept(held | {"meta:colour": "blue"}) == held

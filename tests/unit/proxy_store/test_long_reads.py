@@ -10,8 +10,8 @@ import pytest
 from core.errors import Corrupt, Unavailable
 from core.limits import STRIPE_BYTES
 from proxy import expirer
-from proxy.store.reading import READING_RANGE
-from proxy.store.record import ListQuery, Summary
+from store.reader_leases import READING_RANGE
+from store.record import ListQuery, Summary
 from tests.unit.proxy_store.cloud import Cloud, now_s, on_cloud, where
 
 BODY = bytes(2 * STRIPE_BYTES)

@@ -5,10 +5,10 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
-from proxy.store.names import PART_LOOK_S
-from proxy.store.record import VERSIONS, Draft, ListQuery, ObjectName
-from proxy.store.registers import Register
-from proxy.store.verbs import ClusterStore
+from store.cluster_store import ClusterStore
+from store.names import PART_LOOK_S
+from store.record import VERSIONS, Draft, ListQuery, ObjectName
+from store.registers import Register
 from tests.local_cluster import LocalCluster
 
 A, C = "AUTH_test", "photos"

@@ -11,13 +11,13 @@ from core.ballot import ZERO
 from core.errors import PreconditionFailed
 from core.real import RealEnv
 from objectd import wire
-from proxy.store.moving import Move
-from proxy.store.names import decode_object, object_entry
-from proxy.store.port import Check
-from proxy.store.reaper import DELAY_S
-from proxy.store.record import STORAGE_CLASS, Draft, Found, ObjectRecord, Versions
-from proxy.store.registers import Stored
-from proxy.store.versions import ATTRIBUTE, ENABLED, NULL
+from store.contract import Check
+from store.names import decode_object, object_entry
+from store.policy_transition import Move
+from store.reaper import DELAY_S
+from store.record import STORAGE_CLASS, Draft, Found, ObjectRecord, Versions
+from store.registers import Stored
+from store.versions import ATTRIBUTE, ENABLED, NULL
 from tests.unit.proxy_store.cloud import ERASURE, A, C, Cloud, on_cloud, pieces, where
 
 BODY = bytes(range(256)) * 80

@@ -12,9 +12,9 @@ import pytest
 from core.real import RealEnv
 from objectd import wire
 from objectd.maintenance import compact
-from proxy.store.port import Draft, ObjectName
-from proxy.store.record import Found
-from proxy.store.shared import LOOK_S, SharedFiles
+from store.contract import Draft, ObjectName
+from store.local_files import LOOK_S, SharedFiles
+from store.record import Found
 from tests.local_cluster import LocalCluster
 from tests.virtual import run as run_virtually
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from core.real import RealEnv
-from proxy.archive import ARCHIVE
-from proxy.archiving import ArchivingStore
-from proxy.store.containers import CACHE_S
-from proxy.store.record import Draft, ListQuery
+from proxy.archive_names import ARCHIVE
+from proxy.archiving_store import ArchivingStore
+from store.containers import CACHE_S
+from store.record import Draft, ListQuery
 from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud, pieces, where
 
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 
-from proxy.repair.blobs import BlobRepair
-from proxy.repair.pace import Pace
-from proxy.repair.plan import piece_work
-from proxy.repair.tables import fetch_all
 from ring.build import build_all
 from ring.epoch import Epoch
+from store.repair.blobs import BlobRepair
+from store.repair.plan import piece_work
+from store.repair.tables import fetch_all
+from store.repair.throttle import Pace
 from tests.unit.proxy_store.cloud import REPLICATED, Cloud, on_cloud, where
 
 

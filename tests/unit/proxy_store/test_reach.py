@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
-from proxy.store.reach import reach
 from ring.build import build
+from store.availability import reach
 from tests.model import rings
 from tests.unit.proxy_store.cloud import Cloud, on_cloud
 

@@ -6,9 +6,9 @@ import asyncio
 
 from core.limits import STRIPE_BYTES
 from proxy import expirer
-from proxy.store import names, reaper
-from proxy.store.reaper import Reaper
-from proxy.store.record import Draft, Extent, ObjectRecord
+from store import names, reaper
+from store.reaper import Reaper
+from store.record import Draft, Extent, ObjectRecord
 from tests.unit.proxy_store.cloud import Cloud, now_s, on_cloud, where
 from tests.virtual import World, run
 

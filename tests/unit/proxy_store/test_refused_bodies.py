@@ -11,7 +11,7 @@ import pytest
 
 from core.errors import RingstackError
 from core.limits import MIB, STRIPE_BYTES
-from proxy.store.record import Draft
+from store.record import Draft
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
 TIMES = 4

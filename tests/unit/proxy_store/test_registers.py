@@ -8,7 +8,7 @@ import pytest
 
 from core.errors import Refused, Unavailable
 from objectd import wire
-from proxy.store.registers import NO_MAJORITY_S, NewRecord, Register, Stored
+from store.registers import NO_MAJORITY_S, NewRecord, Register, Stored
 from tests.unit.proxy_store.cloud import Cloud, on_cloud
 
 

@@ -11,10 +11,10 @@ from core.errors import Full
 from core.limits import STRIPE_BYTES
 from objectd.device import FULL_RESERVE_BYTES
 from proxy import expirer
-from proxy.store.reaper import DELAY_S
-from proxy.store.record import ListQuery
-from proxy.store.room import HURRIED_S
-from proxy.store.verbs import ClusterStore
+from store.capacity import HURRIED_S
+from store.cluster_store import ClusterStore
+from store.reaper import DELAY_S
+from store.record import ListQuery
 from tests.unit.proxy_store.cloud import A, C, Cloud, on_cloud, where
 
 BODY = bytes(2 * STRIPE_BYTES)

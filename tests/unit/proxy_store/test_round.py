@@ -8,9 +8,9 @@ from typing import Any
 from core.rpc.frame import Frame
 from core.rpc.link import LOST
 from objectd import wire
-from proxy.store.cluster import Target
-from proxy.store.majority import plain
-from proxy.store.round import SLOW_FOR_S, Round, preferred
+from store.cluster import Target
+from store.majority import plain
+from store.round import SLOW_FOR_S, Round, preferred
 from tests.virtual import World, run
 
 

@@ -8,10 +8,10 @@ import pytest
 
 from core.errors import PreconditionFailed
 from objectd import wire
-from proxy.store.propose import Seen
-from proxy.store.record import Draft
-from proxy.store.series import AGAIN_S, NAMES_MAX, SERIES_S, Series, after
 from sim.workload import absent
+from store.propose import Seen
+from store.range_prepare import AGAIN_S, NAMES_MAX, SERIES_S, Series, after
+from store.record import Draft
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
 GRANT = Seen(wire.Held(), b"", confirmed=True, complete=True)

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from proxy.store.record import Draft, ListQuery
+from store.record import Draft, ListQuery
 from tests.unit.proxy_store.cloud import A, Cloud, on_cloud, where
 from volume.keys import MemoryKeys
 from volume.library import StoreVolumes

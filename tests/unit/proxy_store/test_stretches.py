@@ -6,7 +6,7 @@ import random
 
 from core.limits import SUM_BLOCK_BYTES
 from objectd import wire
-from proxy.store.record import Found
+from store.record import Found
 from tests.unit.proxy_store.cloud import Cloud, on_cloud
 
 CHANCE = random.Random(4)

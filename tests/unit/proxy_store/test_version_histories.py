@@ -9,11 +9,11 @@ from dataclasses import dataclass, field
 import pytest
 
 from core.errors import NotFound
-from proxy.repair.pace import Pace
-from proxy.store.names import PART_LOOK_S
-from proxy.store.record import VERSIONS, Draft, ListQuery, ObjectRecord
-from proxy.store.verbs import ClusterStore
-from proxy.sweep.orphans import Orphans
+from store.cluster_store import ClusterStore
+from store.names import PART_LOOK_S
+from store.record import VERSIONS, Draft, ListQuery, ObjectRecord
+from store.repair.throttle import Pace
+from store.sweep.orphans import Orphans
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, pieces, where
 from tests.unit.proxy_store.test_kept_versions import expire
 

@@ -10,8 +10,8 @@ import pytest
 
 from core.limits import STRIPE_BYTES
 from objectd.device import FULL_RESERVE_BYTES
-from proxy.store.record import Draft
-from proxy.sweep import agent
+from store.record import Draft
+from store.sweep import agent
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 from tests.unit.proxy_store.test_room import BODY, held, patient_store
 

@@ -14,12 +14,12 @@ from core.rpc.frame import Frame
 from objectd import wire
 from objectd.device import Device
 from objectd.index import rows
-from proxy.repair.pace import Pace
-from proxy.store import envelope, names
-from proxy.store.blobs import Written
-from proxy.store.cluster import Target
-from proxy.store.record import Draft, ObjectName, ObjectRecord
-from proxy.sweep.orphans import Orphans, Swept
+from store import envelope, names
+from store.blobs import Written
+from store.cluster import Target
+from store.record import Draft, ObjectName, ObjectRecord
+from store.repair.throttle import Pace
+from store.sweep.orphans import Orphans, Swept
 from tests.local_cluster import LocalCluster
 from tests.unit.proxy_repair.test_repair import draft, make_containers, pieces, repair
 

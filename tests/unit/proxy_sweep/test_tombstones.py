@@ -10,11 +10,11 @@ import pytest
 from core.ballot import clock_of
 from core.errors import NotFound, UnknownOutcome
 from objectd import wire
-from proxy.repair.pace import Pace
-from proxy.store import envelope as envelopes
-from proxy.store.record import ObjectName
-from proxy.store.registers import _Attempt
-from proxy.sweep.tombstones import EVERYTHING, Reclaimed, Tombstones
+from store import envelope as envelopes
+from store.record import ObjectName
+from store.registers import _Attempt
+from store.repair.throttle import Pace
+from store.sweep.tombstones import EVERYTHING, Reclaimed, Tombstones
 from tests.local_cluster import LocalCluster
 from tests.unit.proxy_repair.test_repair import draft, make_containers, pieces, repair
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 
 from core.ballot import clock_of
-from proxy.repair.pace import Pace
-from proxy.sweep.orphans import Orphans
+from store.repair.throttle import Pace
+from store.sweep.orphans import Orphans
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
 TEN_YEARS_US = 10 * 365 * 86_400 * 1_000_000

@@ -10,10 +10,10 @@ import pytest
 
 from core.http.server import HttpServer
 from core.real import RealEnv
-from proxy.archiving import ArchivingStore
-from proxy.store.port import Store
-from proxy.swift.front import SwiftFront
+from proxy.archiving_store import ArchivingStore
+from proxy.swift.app import SwiftFront
 from ring.policy import Policy
+from store.contract import Store
 from tests.model.memory_store import MemoryStore
 from tests.static_gate import RootCredentials, StaticGate
 from tests.unit.proxy_swift.wire import Client

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import pathlib
 
-from proxy.swift import front
+from proxy.swift import app as swift_app
 
 PAGE = pathlib.Path(__file__).parents[3] / "docs" / "conformance-swift.md"
-TABLES = {"account": front.ACCOUNT, "container": front.CONTAINER, "object": front.OBJECT}
+TABLES = {
+    "account": swift_app.ACCOUNT,
+    "container": swift_app.CONTAINER,
+    "object": swift_app.OBJECT,
+}
 
 
 def rows():

@@ -6,7 +6,7 @@ import hashlib
 
 import pytest
 
-from proxy.store.record import Draft, ObjectName
+from store.record import Draft, ObjectName
 
 
 @pytest.fixture

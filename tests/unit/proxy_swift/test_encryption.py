@@ -7,11 +7,11 @@ import json
 
 import pytest
 
-from proxy.encryption.default import ATTRIBUTE, Default, kept
-from proxy.encryption.seal import CUSTOMER, KMS, Method
+from proxy.encryption.bucket_default import ATTRIBUTE, Default, kept
+from proxy.encryption.envelope import CUSTOMER, KMS, Method
 from proxy.encryption.store import Asked, EncryptedStore
-from proxy.store.record import Draft, ObjectName
-from proxy.swift.front import SwiftFront
+from proxy.swift.app import SwiftFront
+from store.record import Draft, ObjectName
 from tests.encrypted import encrypted
 from tests.unit.proxy_swift.conftest import Site
 

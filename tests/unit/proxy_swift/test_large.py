@@ -8,7 +8,7 @@ import json
 
 import pytest
 
-from proxy.store.lock import BUCKET, BucketLock, bucket_attribute
+from store.object_lock import BUCKET, BucketLock, bucket_attribute
 
 
 def md5(data: bytes) -> str:

@@ -7,7 +7,7 @@ import time
 
 import pytest
 
-from proxy.store.record import Draft, ObjectName
+from store.record import Draft, ObjectName
 
 
 @pytest.fixture

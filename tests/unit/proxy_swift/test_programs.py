@@ -10,9 +10,9 @@ import time
 
 import pytest
 
-from proxy.store.record import Draft, ObjectName, PartMark
 from proxy.swift import quota
 from proxy.swift.errors import SwiftError
+from store.record import Draft, ObjectName, PartMark
 from tests.stalling import stall
 
 KEY = "secret"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from proxy.store.record import ObjectRow, Summary
 from proxy.swift.web_listing import render, web_of
+from store.record import ObjectRow, Summary
 
 
 @pytest.fixture

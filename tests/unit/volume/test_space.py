@@ -12,9 +12,9 @@ from msgspec.structs import replace
 from cli.fsck.checker import Checker
 from core.errors import NotFound
 from core.real import RealEnv
-from proxy.repair.pace import Pace
-from proxy.store.record import ListQuery
-from proxy.sweep.orphans import Orphans
+from store.record import ListQuery
+from store.repair.throttle import Pace
+from store.sweep.orphans import Orphans
 from tests.contract.test_volumes import SMALL
 from tests.local_cluster import POLICIES, LocalCluster
 from tests.model.memory_store import MemoryStore

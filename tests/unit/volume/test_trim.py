@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import pytest
 
-from proxy.store.record import ListQuery
+from store.record import ListQuery
 from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
 from tests.virtual import World, run

@@ -1,0 +1,376 @@
+"""A store that keeps what writes replace, in containers that have an archive (implements `store.contract.Store`).
+
+Swift's `X-Versions-Location` and `X-History-Location` ask for it; it is below both dialects, so whoever writes does it. What is there is
+copied first, as `<length of the name, 3 hex digits><name>/<seconds since 1970>`. A deletion brings back the newest copy (`stack`), or notes
+that there was one (`history`). Copies move no data. Who may write into the container needs no right on its archive.
+
+What is replaced is archived between the end of a new body and its commit, and the commit takes place only if nothing has come between.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from functools import partial
+from typing import Protocol
+
+from core.env import Env
+from core.errors import Conflict, NotFound, PreconditionFailed, Refused
+from proxy.archive_names import (
+    ARCHIVE,
+    ARCHIVE_ROWS_MAX,
+    DELETED_TYPE,
+    EMPTY_MD5,
+    HISTORY,
+    RESTORED,
+    Archive,
+    archive_of,
+    archived,
+    draft_of,
+    is_end,
+    prefix_of,
+)
+from proxy.encryption.bucket_default import ATTRIBUTE as ENCRYPTION
+from store.contract import AttributeChange, Check, Finish, Store
+from store.record import OBJECTS, Draft, Found, ListQuery, ObjectName, ObjectRecord, ObjectRow
+
+TRIES_MAX = 8
+
+
+class Write(Protocol):
+    """A write that lacks but its condition."""
+
+    def __call__(self, *, check: Check | None) -> Awaitable[Found]:
+        """Do it."""
+        ...
+
+
+class ArchivingStore:
+    """`copies_by`: the store through which copies are made, when bodies are encrypted above this one.
+
+    `settling_s`: for how long other processes may go by what a container was before. A new archive, or encryption, is acknowledged after that.
+    """
+
+    def __init__(self, store: Store, env: Env, *, settling_s: float = 0.0) -> None:
+        self._store = store
+        self._env = env
+        self._settling_s = settling_s
+        self.copies_by: Store = self
+        # what replaces nothing goes its way
+        self.policies = store.policies
+        self.get_account = store.get_account
+        self.account_attributes = store.account_attributes
+        self.update_account = store.update_account
+        self.list_containers = store.list_containers
+        self.part_bytes = store.part_bytes
+        self.get_container = store.get_container
+        self.count_container = store.count_container
+        self.container_attributes = store.container_attributes
+        self.delete_container = store.delete_container
+        self.list_objects = store.list_objects
+        self.list_versions = store.list_versions
+        self.get_object = store.get_object
+        self.read = store.read
+        self.near = store.near
+        self.read_stretches = store.read_stretches
+        self.new_request = store.new_request
+        self.cancel_request = store.cancel_request
+        self.own_blobs = store.own_blobs
+        self.update_object = store.update_object
+        self.move_object = store.move_object
+        self.discard_objects = store.discard_objects
+        self.delete_version = store.delete_version
+        self.delete_versions = store.delete_versions
+        self.prune_versions = store.prune_versions
+
+    async def create_container(
+        self,
+        account: str,
+        container: str,
+        *,
+        policy: str | None,
+        change: AttributeChange,
+        only_new: bool = False,
+    ) -> bool:
+        """See the port."""
+        is_new = await self._store.create_container(
+            account, container, policy=policy, change=change, only_new=only_new
+        )
+        if not is_new and _binds(change):
+            await asyncio.sleep(self._settling_s)
+        return is_new
+
+    async def update_container(self, account: str, container: str, change: AttributeChange) -> None:
+        """See the port."""
+        await self._store.update_container(account, container, change)
+        if _binds(change):
+            await asyncio.sleep(self._settling_s)
+
+    async def _archive(self, where: ObjectName, check: Check | None) -> Archive | None:
+        """Where that goes which a write replaces; None for nowhere, or when that has been seen to. Raises NotFound."""
+        if where.space != OBJECTS or isinstance(check, _Replacement):
+            return None
+        attributes = await self._store.container_attributes(where.account, where.container)
+        return archive_of(attributes) if ARCHIVE in attributes else None
+
+    # -- writes --------------------------------------------------------------------------------
+
+    async def put_object(
+        self,
+        where: ObjectName,
+        body: AsyncIterator[bytes],
+        finish: Finish,
+        *,
+        check: Check | None = None,
+        hashed: bool = True,
+        policy: str = "",
+    ) -> Found:
+        """See the port. Raises Conflict("Contended") when another write has come between."""
+        put = partial(self._store.put_object, hashed=hashed, policy=policy)
+        archive = await self._archive(where, check)
+        if archive is None:
+            return await put(where, body, finish, check=check)
+        replacement = _Replacement(check)
+
+        async def stream() -> AsyncIterator[bytes]:
+            async for piece in body:
+                yield piece
+            replacement.expect(await self._keep(where, archive, check))
+
+        try:
+            return await put(where, stream(), finish, check=replacement)
+        except _ReplacedError:
+            raise contended() from None
+
+    async def put_bytes(
+        self,
+        where: ObjectName,
+        body: bytes,
+        draft: Draft,
+        *,
+        check: Check | None = None,
+        series: str = "",
+        stored: Callable[[], None] | None = None,
+    ) -> Found:
+        """See the port."""
+        put = partial(self._store.put_bytes, where, body, draft, series=series, stored=stored)
+        return await self._replace(where, put, check)
+
+    async def copy_object(
+        self,
+        source: Found,
+        where: ObjectName,
+        draft: Draft,
+        *,
+        check: Check | None = None,
+        policy: str | None = None,
+    ) -> Found:
+        """See the port."""
+        copy = partial(self._store.copy_object, source, where, draft, policy=policy)
+        return await self._replace(where, copy, check)
+
+    async def compose_object(
+        self,
+        where: ObjectName,
+        pieces: Sequence[tuple[Found, int, int]],
+        draft: Draft,
+        *,
+        check: Check | None = None,
+        adopt: bool = False,
+        request_id: bytes = b"",
+        policy: str = "",
+    ) -> Found:
+        """See the port."""
+        compose = partial(
+            self._store.compose_object,
+            where,
+            pieces,
+            draft,
+            adopt=adopt,
+            request_id=request_id,
+            policy=policy,
+        )
+        return await self._replace(where, compose, check)
+
+    async def delete_object(
+        self, where: ObjectName, *, check: Check | None = None
+    ) -> ObjectRecord | None:
+        """See the port."""
+        archive = await self._archive(where, check)
+        if archive is None:
+            return await self._store.delete_object(where, check=check)
+        for _ in range(TRIES_MAX):
+            try:
+                if archive.mode == HISTORY:
+                    return await self._note_end(where, archive, check)
+                return await self._step_back(where, archive, check)
+            except _ReplacedError:
+                continue
+        raise contended()
+
+    # -- archives ------------------------------------------------------------------------------
+
+    async def _replace(self, where: ObjectName, write: Write, check: Check | None) -> Found:
+        """A write that can be tried again: what it replaces is archived before."""
+        archive = await self._archive(where, check)
+        if archive is None:
+            return await write(check=check)
+        for _ in range(TRIES_MAX):
+            replacement = _Replacement(check)
+            replacement.expect(await self._keep(where, archive, check))
+            try:
+                return await write(check=replacement)
+            except _ReplacedError:
+                continue
+        raise contended()
+
+    async def _keep(
+        self, where: ObjectName, archive: Archive, check: Check | None
+    ) -> ObjectRecord | None:
+        """Copy what is there into the archive, unless `check` refuses it; returns it. Raises PreconditionFailed("NoArchive")."""
+        store = self.copies_by
+        for _ in range(TRIES_MAX):
+            current = await self._current(where)
+            if check is not None:
+                check(current)
+            if current is None:
+                return None
+            name = archived(where, archive, current.modified_us)
+            try:
+                found = await store.get_object(where)
+                if found.record.modified_us == current.modified_us:
+                    await store.copy_object(found, name, draft_of(found.record))
+                    return current
+            except NotFound as error:
+                if error.code == "NoSuchContainer":
+                    raise _no_archive(archive) from None
+            except PreconditionFailed as error:
+                if error.code != "SourceChanged":
+                    raise
+        raise contended()
+
+    async def _note_end(
+        self, where: ObjectName, archive: Archive, check: Check | None
+    ) -> ObjectRecord | None:
+        """History: the object is archived, and so is the moment of its end."""
+        replacement = _Replacement(check)
+        before = await self._keep(where, archive, check)
+        replacement.expect(before)
+        if before is None:
+            return await self._store.delete_object(where, check=replacement)
+        end = archived(where, archive, max(self._env.wall_us(), before.modified_us + 1))
+        await self._store.put_bytes(end, b"", Draft(DELETED_TYPE, {}, etag=EMPTY_MD5))
+        try:
+            return await self._store.delete_object(where, check=replacement)
+        except Refused:  # there was no end then
+            with contextlib.suppress(NotFound):
+                await self._store.delete_object(end)
+            raise
+
+    async def _step_back(
+        self, where: ObjectName, archive: Archive, check: Check | None
+    ) -> ObjectRecord | None:
+        """Stack: the version before takes the object's place. Where an end was noted, nothing is before that."""
+        current = await self._current(where)
+        replacement = _Replacement(check)
+        replacement.expect(current)
+        rows = await self._newest(where, archive)
+        gone: list[ObjectName] = []
+        if current is not None and rows:
+            copy = archived(where, archive, current.modified_us)
+            # a write was refused after its preparation, or what was brought back is not removed yet
+            for known in (copy.name, current.attributes.get(RESTORED)):
+                if rows and rows[0].name == known:
+                    gone.append(copy._replace(name=known))
+                    del rows[0]
+        is_ended = bool(rows) and is_end(rows[0])
+        if is_ended and current is None:
+            gone.append(where._replace(container=archive.container, name=rows[0].name))
+            del rows[0]
+            is_ended = bool(rows) and is_end(rows[0])
+        if rows and not is_ended:
+            older = where._replace(container=archive.container, name=rows[0].name)
+            await self._restore(older, where, replacement)
+            gone.insert(0, older)
+        elif current is not None or not gone:
+            await self._store.delete_object(where, check=replacement)
+        for name in gone:
+            with contextlib.suppress(NotFound):
+                await self._store.delete_object(name)
+        return None
+
+    async def _restore(
+        self, older: ObjectName, where: ObjectName, replacement: _Replacement
+    ) -> None:
+        try:
+            found = await self.copies_by.get_object(older)
+            draft = draft_of(found.record)
+            draft.attributes[RESTORED] = older.name
+            await self.copies_by.copy_object(found, where, draft, check=replacement)
+        except NotFound:
+            raise _ReplacedError from None
+        except PreconditionFailed as error:
+            if error.code == "SourceChanged":
+                raise _ReplacedError from None
+            raise
+
+    async def _current(self, where: ObjectName) -> ObjectRecord | None:
+        try:
+            return (await self._store.get_object(where)).record
+        except NotFound as error:
+            if error.code == "NoSuchContainer":
+                raise
+            return None
+
+    async def _newest(self, where: ObjectName, archive: Archive) -> list[ObjectRow]:
+        """The last of an object's archived versions, newest first."""
+        query = ListQuery(prefix=prefix_of(where.name), limit=ARCHIVE_ROWS_MAX, reverse=True)
+        try:
+            page = await self._store.list_objects(where.account, archive.container, query)
+        except NotFound:
+            return []
+        return list(page.rows)
+
+
+def _binds(change: AttributeChange) -> bool:
+    """Whether it asks for what stores like this one have to do to each object from now on."""
+    return bool(change.get(ARCHIVE) or change.get(ENCRYPTION))
+
+
+class _ReplacedError(PreconditionFailed):
+    """What is to be replaced is not what was archived."""
+
+    def __init__(self) -> None:
+        super().__init__("Replaced", "another write has come between")
+
+
+class _Replacement:
+    """The condition of a write whose archive has been seen to: `check`, and that it still replaces what was expected."""
+
+    def __init__(self, check: Check | None) -> None:
+        self._check = check
+        self._is_known = False
+        self._modified_us: int | None = None
+
+    def expect(self, record: ObjectRecord | None) -> None:
+        """From now on it has to be this that is there."""
+        self._is_known = True
+        self._modified_us = None if record is None else record.modified_us
+
+    def __call__(self, record: ObjectRecord | None) -> None:
+        """See `Check`."""
+        if self._is_known and self._modified_us != (None if record is None else record.modified_us):
+            raise _ReplacedError
+        if self._check is not None:
+            self._check(record)
+
+
+def _no_archive(archive: Archive) -> PreconditionFailed:
+    text = f"the container {archive.container!r} for older versions is missing"
+    return PreconditionFailed("NoArchive", text)
+
+
+def contended() -> Conflict:
+    """Nothing was changed; who tries again succeeds."""
+    return Conflict("Contended", "the object is being changed by others; try again")

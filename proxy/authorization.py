@@ -1,0 +1,280 @@
+"""Whether somebody may do something in a container: both dialects ask it here, so both answer alike.
+
+The container's policy, access control lists, object ownership and public access block decide (`proxy.access`); what they leave open, the
+lists that Swift keeps with it may allow. Where nothing binds a container's own people, they pay one look at its attributes. An object is
+read first only where it can change the answer.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import NamedTuple
+
+from core.errors import NotFound, Refused
+from core.observability.trace import note
+from proxy.access import container_acl, ownership, policy
+from proxy.access.actions import reads
+from proxy.access.condition import UNKNOWN
+from proxy.access.decision import Question, Verdict, decide, needs_object
+from proxy.access.public_access_block import block_of
+from proxy.accounts import Accounts
+from proxy.archive_names import ARCHIVE, ARCHIVE_ROWS_MAX, STACK, archive_of, prefix_of
+from proxy.bucket_directory import Place
+from proxy.caller import Identity
+from proxy.snapshot import Snapshot
+from store.contract import Check, Store
+from store.record import UPLOADS, ListQuery, ObjectName, ObjectRecord
+
+SECOND_US = 1_000_000
+# A trusted proxy does not report the client's TLS version. docs/https.md requires this minimum.
+PROXIED_TLS_VERSION = "1.2"
+Context = Mapping[str, Sequence[str]]
+
+# attributes of containers in which even their own people may not do everything
+BINDING = frozenset({policy.ATTRIBUTE, ownership.FOREIGN_ATTRIBUTE, ARCHIVE})
+# what a container's own lists give, an older version never
+LISTING_UNKNOWN = {"s3:prefix": (UNKNOWN,), "s3:delimiter": (UNKNOWN,), "s3:max-keys": (UNKNOWN,)}
+LIST_READS = frozenset({"s3:GetObject", "s3:ListBucket"})
+LIST_WRITES = frozenset({"s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"})
+
+
+class Asker(NamedTuple):
+    """Who asks, and what rules may want to know of the request. `context` is called only where there is a policy."""
+
+    identity: Identity
+    referer: str
+    context: Callable[[], Context]
+    accounts: Accounts
+
+
+class Answer(NamedTuple):
+    """An authorization result, with the inputs needed to repeat the decision on another record.
+
+    `allowed` is the overall result. `by_fallback`: a Swift ACL allows the request unless the
+    `verdict` is an explicit deny. `depends_on_object`: another record could change the verdict.
+    """
+
+    allowed: bool
+    question: Question
+    verdict: Verdict
+    attributes: Mapping[str, str]
+    by_fallback: bool = False
+    depends_on_object: bool = False
+
+    def allows(self, record: ObjectRecord | None) -> bool:
+        """Return True if the request is allowed on `record` (None: the object does not exist)."""
+        object_ = None if record is None else record.attributes
+        verdict = decide(self.question, self.attributes, object_)
+        return verdict.allowed or (self.by_fallback and not verdict.final)
+
+
+def with_reauthorization(
+    answers: Iterable[Answer | None], check: Check | None, refuse: Callable[[], Refused]
+) -> Check | None:
+    """Return a commit condition that repeats the object-dependent `answers`, then runs `check`.
+
+    The object can change between authorization and commit. The condition raises `refuse()` if
+    the request is not allowed on the record that the commit replaces.
+    """
+    pending = [answer for answer in answers if answer is not None and answer.depends_on_object]
+    if not pending:
+        return check
+
+    def reauthorize(record: ObjectRecord | None) -> None:
+        if not all(answer.allows(record) for answer in pending):
+            raise refuse()
+        if check is not None:
+            check(record)
+
+    return reauthorize
+
+
+def is_bound(attributes: Mapping[str, str]) -> bool:
+    """Whether rules of a container may keep its own people from something."""
+    return not BINDING.isdisjoint(attributes)
+
+
+def has_policy(identity: Identity, attributes: Mapping[str, str]) -> bool:
+    """Whether a policy decides, of the container or of the caller, which may ask for the circumstances."""
+    return policy.ATTRIBUTE in attributes or identity.holder.policies is not None
+
+
+def is_own(identity: Identity, account: str, action: str) -> bool:
+    """Whether a caller's role alone lets them do it, where nothing binds them."""
+    return identity.admin or (
+        identity.account == account and (identity.operator or (identity.reader and reads(action)))
+    )
+
+
+async def ask(store: Store, asker: Asker, action: str, place: Place, target: Snapshot) -> Answer:
+    """Authorize `action` on `target`, which is the container itself if it has no object name.
+
+    The target is read only if its record can change the result. A caller that serves the object
+    must use the same snapshot. A caller that changes it must use `with_reauthorization`.
+    Raises Unavailable.
+    """
+    attributes, container, key = place.attributes, target.where.container, _key_of(target.where)
+    question = Question(asker.identity.principal, action, place.account, container, key)
+    if has_policy(asker.identity, attributes):
+        question = await _told(question, asker)
+    depends_on_object = bool(key) and needs_object(question, attributes)
+    verdict = decide(question, attributes, await target.attributes() if depends_on_object else None)
+    allowed = verdict.allowed or (
+        not verdict.final and await _by_container_acl(asker, action, place)
+    )
+    if allowed and action == "s3:DeleteObject" and ARCHIVE in attributes:
+        denial = await _archive_denial(store, asker, question, attributes)
+        if denial is not None:
+            allowed, verdict = False, denial
+    by_list = allowed and not verdict.allowed
+    reason = "the container's own list lets the caller in" if by_list else verdict.reason
+    note(f"{action} on {container}/{key} is {'allowed' if allowed else 'denied'}: {reason}")
+    return Answer(allowed, question, verdict, attributes, by_list, depends_on_object)
+
+
+def _key_of(where: ObjectName) -> str:
+    # The name of an upload record is the key, NUL and the upload id.
+    return where.name.rpartition("\0")[0] if where.space == UPLOADS else where.name
+
+
+async def _archive_denial(
+    store: Store, asker: Asker, question: Question, attributes: Mapping[str, str]
+) -> Verdict | None:
+    """Return the verdict of an X-Versions-Location archive whose policy denies this deletion.
+
+    In that mode a DELETE also deletes the newest archived copy. The caller needs no grant on the
+    archive, but an explicit deny applies.
+    """
+    archive = archive_of(attributes)
+    if archive is None or archive.mode != STACK:
+        return None
+    try:
+        settings = await store.container_attributes(question.owner, archive.container)
+    except NotFound:
+        return None
+    if policy.ATTRIBUTE not in settings:
+        return None
+    on_archive = await _told(question._replace(bucket=archive.container), asker)
+    # The deletion removes the newest copy, and at most a few leftovers of failed writes above it.
+    query = ListQuery(prefix=prefix_of(question.key), limit=ARCHIVE_ROWS_MAX, reverse=True)
+    page = await store.list_objects(question.owner, archive.container, query)
+    for name in (query.prefix, *(row.name for row in page.rows)):
+        copy = Snapshot(store, ObjectName(question.owner, archive.container, name))
+        on_copy = on_archive._replace(key=name)
+        copy_attributes = await copy.attributes() if needs_object(on_copy, settings) else None
+        verdict = decide(on_copy, settings, copy_attributes)
+        if verdict.final:
+            return verdict._replace(reason=f"in the archive {archive.container}, {verdict.reason}")
+    return None
+
+
+async def _told(question: Question, asker: Asker) -> Question:
+    """With all that policies may ask: the circumstances, and the numbers that they may call accounts by. Raises Unavailable."""
+    principal, number_of = question.principal, asker.accounts.number_of
+    if principal.account and not principal.number:
+        principal = principal._replace(number=await number_of(principal.account))
+    owner_number = await number_of(question.owner)
+    return question._replace(
+        principal=principal, owner_number=owner_number, context=asker.context()
+    )
+
+
+async def groups_in(
+    identity: Identity, accounts: Accounts, account: str, listed: Collection[str]
+) -> frozenset[str]:
+    """Names under which a list of an account, where these are `listed`, can grant to a caller.
+
+    The identity service is asked about the account only where that decides: all else is answered without it.
+    """
+    if identity.holder.policies is not None or identity.principal.anonymous:
+        return frozenset()  # who has policies is let in by those alone
+    own = identity.account == account
+    by_id = container_acl.groups_of(identity, named=False, own=own)
+    if not container_acl.has_names(identity):
+        return by_id
+    every = container_acl.groups_of(identity, named=True, own=own)
+    if (every - by_id).isdisjoint(listed):
+        return by_id
+    return every if await accounts.domain_of(account) == container_acl.DEFAULT_DOMAIN else by_id
+
+
+def context_of(
+    now_us: int,
+    peer: str,
+    *,
+    is_secure: bool,
+    tls_version: str,
+    referer: str | None,
+    user_agent: str | None,
+) -> dict[str, tuple[str, ...]]:
+    """What conditions may ask of any request, by their keys in lower case."""
+    found: dict[str, tuple[str, ...]] = {
+        "aws:currenttime": (datetime.fromtimestamp(now_us / SECOND_US, UTC).isoformat(),),
+        "aws:epochtime": (str(now_us // SECOND_US),),
+        "aws:securetransport": ("true" if is_secure else "false",),
+    }
+    if is_secure:
+        found["s3:tlsversion"] = (tls_version or PROXIED_TLS_VERSION,)
+    if _is_address(peer):
+        found["aws:sourceip"] = (peer,)
+    if referer is not None:
+        found["aws:referer"] = (referer,)
+    if user_agent is not None:
+        found["aws:useragent"] = (user_agent,)
+    return found
+
+
+async def _by_container_acl(asker: Asker, action: str, place: Place) -> bool:
+    """What the lists that Swift keeps with a container let others do there."""
+    kind = ""
+    if action in LIST_READS:
+        kind = container_acl.READ
+    elif action in LIST_WRITES:
+        kind = container_acl.WRITE
+    granted = place.attributes.get(kind)
+    if not granted:
+        return False
+    groups: frozenset[str] = frozenset()
+    if (
+        asker.identity.holder.policies is None
+    ):  # who has some is let in by those, and else is nobody in particular
+        groups = await groups_in(asker.identity, asker.accounts, place.account, granted.split(","))
+    return container_acl.permits(
+        granted,
+        groups,
+        referer=asker.referer,
+        listing=action == "s3:ListBucket",
+        ignore_public=block_of(place.attributes).ignore_acls,
+    )
+
+
+def write_context(
+    headers: Mapping[bytes, bytes], *, creates_object: bool | None
+) -> dict[str, tuple[str, ...]]:
+    """Return the condition values that enforce conditional writes, by lower-case key.
+
+    `headers` must be empty if the operation ignores If-Match and If-None-Match. `creates_object`
+    is False for the steps of a multipart upload before its completion, and None for a deletion.
+    Reference: Amazon S3 User Guide, "Enforce conditional writes on Amazon S3 buckets".
+    """
+    values: dict[str, tuple[str, ...]] = {}
+    if b"if-match" in headers:
+        etag = headers[b"if-match"].decode("latin-1").strip().strip('"')
+        values["s3:if-match"] = (etag, f'"{etag}"')
+    if creates_object is None:
+        return values
+    # An entity tag in If-None-Match does not prevent an overwrite, so only "*" counts.
+    if headers.get(b"if-none-match", b"").strip() == b"*":
+        values["s3:if-none-match"] = ("*",)
+    values["s3:objectcreationoperation"] = ("true" if creates_object else "false",)
+    return values
+
+
+def _is_address(text: str) -> bool:
+    try:
+        ipaddress.ip_address(text)
+    except ValueError:
+        return False
+    return True

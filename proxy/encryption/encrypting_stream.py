@@ -1,0 +1,67 @@
+"""One body on its way to the store: hashed and encrypted while it streams, in bounded memory."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import AsyncIterator
+from functools import partial
+
+from core.env import Env
+from core.limits import KIB, MIB
+from proxy.encryption.chunks import Body, Layout, Sealer, layout_of
+from proxy.encryption.envelope import DataKey
+from store.record import BodyDigest
+
+OFFLOAD_BYTES = 64 * KIB  # more is hashed and encrypted beside the event loop
+BATCH_BYTES = 1 * MIB
+
+
+class Writing:
+    """`stream` is read once; the rest is known after it."""
+
+    def __init__(self, env: Env, data_key: bytes, salt: bytes) -> None:
+        self._env = env
+        self._data_key = data_key
+        self._salt = salt
+        self._sealer = Sealer(data_key, salt)
+        self._md5 = hashlib.md5(usedforsecurity=False)
+        self._size = 0
+
+    @property
+    def key(self) -> DataKey:
+        """What opens it, once it is complete."""
+        return DataKey(self._data_key, self._md5.digest())
+
+    @property
+    def digest(self) -> BodyDigest:
+        """Of the plain text."""
+        return BodyDigest(self._size, self._md5.hexdigest())
+
+    @property
+    def layout(self) -> Layout:
+        """Of this body alone."""
+        return layout_of([Body(self._salt, self._size)] if self._size else [])
+
+    async def stream(self, body: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
+        """The encrypted body."""
+        batch: list[bytes] = []
+        have = 0
+        async for piece in body:
+            batch.append(piece)
+            have += len(piece)
+            if have >= BATCH_BYTES:
+                data = b"".join(batch)
+                batch, have = [], 0
+                yield await self._env.offload(partial(self._sealed, data))
+        data = b"".join(batch)
+        if len(data) > OFFLOAD_BYTES:
+            yield await self._env.offload(partial(self._sealed, data))
+        elif data:
+            yield self._sealed(data)
+        if last := self._sealer.finish():
+            yield last
+
+    def _sealed(self, data: bytes) -> bytes:
+        self._md5.update(data)
+        self._size += len(data)
+        return self._sealer.feed(data)

@@ -1,0 +1,447 @@
+"""The S3 dialect's front: target, signature, operation, handler, and every error in S3's own form.
+
+Nothing but parsing happens before the signature is verified. Who sends none is nobody, and may do what a bucket allows to
+everybody. A browser's form upload carries its signature in the form: its handler verifies it before it touches anything.
+
+Buckets of all accounts share their paths, so a script that a browser keeps for a path (a service worker) would see what its user gets from
+a bucket of the same name, signed URLs included: browsers say what they ask for, and get none.
+"""
+
+from __future__ import annotations
+
+import base64
+import logging
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
+from types import MappingProxyType
+
+from core.env import Env
+from core.errors import Refused, RingstackError, Unavailable
+from core.http.server import Request, Response
+from proxy.authenticator import Gate
+from proxy.bucket_directory import Directory, Place
+from proxy.caller import NOBODY, AccessKey, Identity
+from proxy.quota import Quotas
+from proxy.s3 import (
+    access,
+    attributes,
+    bucket,
+    complete,
+    control,
+    copy,
+    cors_handlers,
+    delete,
+    encryption,
+    listing,
+    metadata,
+    multipart,
+    multipart_listing,
+    object_lock,
+    post,
+    sigv2,
+    sigv4,
+    versioning,
+    website_endpoint,
+)
+from proxy.s3 import object as object_
+from proxy.s3.authorization import allow
+from proxy.s3.call import XML_TYPE, Call
+from proxy.s3.errors import S3Error, of_failure
+from proxy.s3.route import (
+    BUCKET,
+    OPERATIONS,
+    Target,
+    bucket_of_host,
+    is_text,
+    operation_of,
+    parameters,
+    query_pairs,
+    target_of,
+)
+from proxy.s3.sigv4 import Message, Verified, with_query
+from proxy.s3.storage_class import Policies
+from proxy.s3.versioning import marker_headers
+from proxy.s3.xml import error_document
+from proxy.traffic import PLACE
+from store.contract import Deleted, Store
+
+log = logging.getLogger("ringstack.s3")
+
+Handler = Callable[[Call], Awaitable[Response]]
+HOSTS_MAX = 1024
+SENDER = (b"referer", b"user-agent")  # what conditions may ask of whatever request
+# Pages of all buckets share an origin: none shall find in the browser's cache what another one's signature was answered
+SIGNER_ONLY = ("Vary", "Authorization")
+
+
+def _handlers() -> dict[str, Handler]:
+    table: dict[str, Handler] = {
+        "ListBuckets": bucket.list_buckets,
+        "CreateBucket": bucket.create_bucket,
+        "HeadBucket": bucket.head_bucket,
+        "DeleteBucket": bucket.delete_bucket,
+        "GetBucketLocation": bucket.get_bucket_location,
+        "GetBucketAcl": access.get_bucket_acl,
+        "PutBucketAcl": access.put_bucket_acl,
+        "GetBucketPolicy": access.get_bucket_policy,
+        "PutBucketPolicy": access.put_bucket_policy,
+        "DeleteBucketPolicy": access.delete_bucket_policy,
+        "GetBucketPolicyStatus": access.get_bucket_policy_status,
+        "GetBucketOwnershipControls": access.get_bucket_ownership_controls,
+        "PutBucketOwnershipControls": access.put_bucket_ownership_controls,
+        "DeleteBucketOwnershipControls": access.delete_bucket_ownership_controls,
+        "GetPublicAccessBlock": access.get_public_access_block,
+        "PutPublicAccessBlock": access.put_public_access_block,
+        "DeletePublicAccessBlock": access.delete_public_access_block,
+        "GetBucketTagging": bucket.get_bucket_tagging,
+        "PutBucketTagging": bucket.put_bucket_tagging,
+        "DeleteBucketTagging": bucket.delete_bucket_tagging,
+        "ListObjects": listing.list_objects,
+        "ListObjectsV2": listing.list_objects_v2,
+        "ListObjectVersions": versioning.list_object_versions,
+        "GetBucketVersioning": versioning.get_bucket_versioning,
+        "PutBucketVersioning": versioning.put_bucket_versioning,
+        "ListMultipartUploads": multipart_listing.list_uploads,
+        "GetBucketCors": cors_handlers.get_bucket_cors,
+        "PutBucketCors": cors_handlers.put_bucket_cors,
+        "DeleteBucketCors": cors_handlers.delete_bucket_cors,
+        "GetBucketWebsite": website_endpoint.get_bucket_website,
+        "PutBucketWebsite": website_endpoint.put_bucket_website,
+        "DeleteBucketWebsite": website_endpoint.delete_bucket_website,
+        "GetBucketEncryption": encryption.get_bucket_encryption,
+        "PutBucketEncryption": encryption.put_bucket_encryption,
+        "DeleteBucketEncryption": encryption.delete_bucket_encryption,
+        "GetBucketLifecycleConfiguration": bucket.get_bucket_lifecycle,
+        "PutBucketLifecycleConfiguration": bucket.put_bucket_lifecycle,
+        "DeleteBucketLifecycle": bucket.delete_bucket_lifecycle,
+        "DeleteObjects": delete.delete_objects,
+        "GetObject": object_.get_object,
+        "HeadObject": object_.head_object,
+        "PostObject": post.refuse_signed,
+        "PutObject": object_.put_object,
+        "DeleteObject": object_.delete_object,
+        "CopyObject": copy.copy_object,
+        "GetObjectAcl": access.get_object_acl,
+        "PutObjectAcl": access.put_object_acl,
+        "GetObjectTagging": object_.get_object_tagging,
+        "PutObjectTagging": object_.put_object_tagging,
+        "DeleteObjectTagging": object_.delete_object_tagging,
+        "UpdateObjectEncryption": encryption.update_object_encryption,
+        "GetObjectAttributes": attributes.get_object_attributes,
+        "GetObjectLockConfiguration": object_lock.get_object_lock_configuration,
+        "PutObjectLockConfiguration": object_lock.put_object_lock_configuration,
+        "GetObjectRetention": object_lock.get_object_retention,
+        "PutObjectRetention": object_lock.put_object_retention,
+        "GetObjectLegalHold": object_lock.get_object_legal_hold,
+        "PutObjectLegalHold": object_lock.put_object_legal_hold,
+        "CreateMultipartUpload": multipart.create_upload,
+        "UploadPart": multipart.upload_part,
+        "UploadPartCopy": multipart.upload_part_copy,
+        "ListParts": multipart_listing.list_parts,
+        "CompleteMultipartUpload": complete.complete_upload,
+        "AbortMultipartUpload": multipart.abort_upload,
+    }
+    for name, operation in OPERATIONS.items():
+        if name in bucket.ABSENT:
+            table[name] = partial(bucket.absent, operation=name)
+        elif name in bucket.EMPTY:
+            table[name] = partial(bucket.empty, operation=name)
+        elif name in bucket.SETTINGS:
+            table[name] = partial(bucket.keep_default, operation=name)
+        elif operation.built and operation.method == "DELETE" and name not in table:
+            table[name] = partial(bucket.forget, operation=name)
+    return table
+
+
+HANDLERS = _handlers()
+
+
+class S3Front:
+    """The dialect over one store. `domains`: names under which buckets are host labels; `classes`: what `storage_class.checked` gives."""
+
+    def __init__(
+        self,
+        store: Store,
+        env: Env,
+        gate: Gate,
+        *,
+        region: str = "us-east-1",
+        domains: Sequence[str] = ("localhost", "s3.localhost"),
+        classes: Policies = MappingProxyType({}),
+    ) -> None:
+        self._store = encryption.as_shown(store)
+        self._directory = Directory(env, store)
+        self._cross_origin = cors_handlers.CrossOrigin(self._directory)
+        self._quotas = Quotas(store)
+        self._env = env
+        self._gate = gate
+        self._region = region
+        self._classes = classes
+        self._domains = tuple(domain.lower() for domain in domains)
+        self._hosts: dict[bytes, str] = {}
+        self._websites = website_endpoint.WebsiteEndpoint(
+            self._directory,
+            self._call,
+            region=region,
+            domains=self._domains,
+        )
+
+    async def handle(self, request: Request) -> Response:
+        """Answer a request; every failure becomes an S3 error document, or a page where the host is a website's."""
+        request_id = request.context.get("id")
+        if request_id is None:
+            request_id = self._env.random_bytes(8).hex().upper()
+            request.context["id"] = request_id
+        host, host_id = request.headers.get(b"host", b""), _host_id(request_id)
+        website = ""
+        if website_endpoint.MARK in host:
+            website = self._websites.bucket_of(self._host(host))
+        if website:
+            ids = (("RequestId", request_id), ("HostId", host_id))
+            response = await self._websites.answer(request, website, ids)
+        else:
+            response = await self._answer(request, request_id)
+        response.headers.append(("x-amz-request-id", request_id))
+        response.headers.append(("x-amz-id-2", host_id))
+        return response
+
+    async def _answer(self, request: Request, request_id: str) -> Response:
+        try:
+            response = await self._handle(request)
+        except Deleted as error:
+            headers = marker_headers(error.marker)
+            response = self._refuse(request, S3Error("NoSuchKey", headers=headers), request_id)
+        except (Refused, Unavailable) as error:
+            response = self._refuse(request, of_failure(error), request_id)
+        except Exception:
+            log.exception("%s %s failed (%s)", request.method, request.path, request_id)
+            response = self._refuse(request, S3Error("InternalError"), request_id)
+        if b"origin" in request.headers and request.method != "OPTIONS":
+            response.headers += await self._told_to_pages(request)
+        if b"sec-fetch-site" in request.headers and b"authorization" in request.headers:
+            response.headers.append(SIGNER_ONLY)
+        return response
+
+    async def _handle(self, request: Request) -> Response:
+        if b"service-worker" in request.headers:
+            raise S3Error(
+                "AccessDenied", "Browsers may keep no script for paths that tenants share."
+            )
+        pairs = query_pairs(request.query)
+        if request.method == "OPTIONS":
+            account = await self._account_named(request)
+            return await self._cross_origin.preflight(request, self._target(request), account)
+        message = Message(request.method, request.path, pairs, request.headers)
+        proven = await self._verify(message)
+        headers: Mapping[bytes, bytes] = request.headers
+        if proven is None:
+            if request.method == "POST" and not request.query and post.is_form(headers):
+                return await self._form(request)
+            verified, identity = sigv4.unsigned(headers), NOBODY
+        else:
+            verified, identity = proven[0], proven[1].identity
+        if verified.signed.presigned:
+            headers = with_query(headers, pairs)
+        if control.is_meant(request.path, request.headers):
+            return await self._control(request, identity, verified, pairs)
+        query = parameters(pairs)
+        target = self._target(request)
+        operation = operation_of(request.method, target.level, query, headers)
+        metadata.check_supported(headers)
+        call = self._call(request, target, identity, verified)
+        call.query, call.headers = query, headers
+        call.store = encryption.store_of(self._store, operation, headers)
+        if operation != "CreateBucket" and target.bucket:
+            call.place = await self._place(target.bucket, identity)
+            call.bucket = call.place.name
+            request.context[PLACE] = call.place.account, call.bucket
+        else:
+            request.context[PLACE] = identity.account, target.bucket
+        owner = headers.get(b"x-amz-expected-bucket-owner")
+        if owner is not None:
+            await call.check_owner(owner)
+        await allow(call, operation)
+        return await HANDLERS[operation](call)
+
+    async def _control(
+        self,
+        request: Request,
+        identity: Identity,
+        verified: Verified,
+        pairs: Sequence[tuple[str, str]],
+    ) -> Response:
+        """A request of the S3 Control API."""
+        operation, target = control.operation_of(request.method, request.path)
+        call = self._call(request, target, identity, verified)
+        call.headers = request.headers
+        call.place = await self._place(target.bucket, identity)
+        call.bucket = call.place.name
+        request.context[PLACE] = call.place.account, call.bucket
+        await call.check_owner(request.headers[control.ACCOUNT])
+        await allow(call, operation.action)
+        return await operation.handle(call, pairs)
+
+    def _call(
+        self, request: Request, target: Target, identity: Identity, verified: Verified
+    ) -> Call:
+        """What handlers get of a request, but for its bucket."""
+        call = Call(
+            self._store,
+            self._env,
+            target,
+            identity=identity,
+            verified=verified,
+            quotas=self._quotas,
+            directory=self._directory,
+        )
+        call.accounts = self._gate
+        call.method = request.method
+        call.peer = request.peer
+        call.region = self._region
+        call.classes = self._classes
+        call.site, call.tls_version = request.site, request.tls_version
+        call.headers = {name: request.headers[name] for name in SENDER if name in request.headers}
+        call.body = request.body
+        return call
+
+    async def _place(self, bucket: str, identity: Identity) -> Place:
+        """The bucket that the caller means. Raises NoSuchBucket."""
+        place = await self._directory.find(bucket, identity.account)
+        if place is None:
+            raise S3Error("NoSuchBucket")
+        return place
+
+    async def _form(self, request: Request) -> Response:
+        """A browser's form, which signs itself."""
+        target = self._target(request)
+        if target.level != BUCKET:
+            raise S3Error("AccessDenied")
+
+        async def call_of(identity: Identity, key: str) -> Call:
+            verified = sigv4.unsigned(request.headers)
+            call = self._call(request, target._replace(key=key), identity, verified)
+            call.place = await self._place(target.bucket, identity)
+            call.bucket = call.place.name
+            request.context[PLACE] = call.place.account, call.bucket
+            return call
+
+        upload = post.Upload(
+            call_of,
+            self._env,
+            self._key_of,
+            self._region,
+            target.bucket,
+            request.body,
+            self._classes,
+        )
+        return await post.post_object(upload, request.headers[b"content-type"].decode("latin-1"))
+
+    async def _told_to_pages(self, request: Request) -> Sequence[tuple[str, str]]:
+        """Headers by which a page of another site may read the answer, if it may."""
+        try:
+            account, target = await self._account_named(request), self._target(request)
+        except RingstackError:
+            return ()
+        return await self._cross_origin.headers(request, target, account)
+
+    async def _account_named(self, request: Request) -> str:
+        """Account of the key that a request names, whether it is proven or not; "" without one."""
+        pairs = query_pairs(request.query)
+        message = Message(request.method, request.path, pairs, request.headers)
+        if sigv2.is_used(message):
+            access = sigv2.access_key_of(message)
+        else:
+            try:
+                signed = sigv4.parse(message)
+            except S3Error:
+                return ""
+            access = signed.scope.access_key if signed else ""
+        try:
+            key = await self._key_of(access, message.token) if access else None
+        except S3Error:  # a temporary key that is over
+            return ""
+        return key.identity.account if key else ""
+
+    def _target(self, request: Request) -> Target:
+        host = self._host(request.headers.get(b"host", b""))
+        return target_of(request.path, host, self._domains)
+
+    async def _verify(self, message: Message) -> tuple[Verified, AccessKey] | None:
+        """The verified signature and whose it is, or None for a request without any. Raises S3Error."""
+        now_s = self._env.wall_us() // 1_000_000
+        if sigv2.is_used(message):
+            key = await self._key_of(sigv2.access_key_of(message), message.token)
+            host = self._host(message.headers.get(b"host", b""))
+            verified = sigv2.verify(
+                message,
+                bucket=bucket_of_host(host, self._domains),
+                secret=key.secret if key else None,
+                now_s=now_s,
+            )
+        else:
+            signed = sigv4.parse(message)
+            if signed is None:
+                return None
+            key = await self._key_of(signed.scope.access_key, message.token)
+            verified = sigv4.verify(
+                message,
+                signed,
+                secret=key.secret if key else None,
+                region=self._region,
+                now_s=now_s,
+            )
+        assert key is not None, "a signature without a secret never verifies"
+        return verified, key
+
+    async def _key_of(self, access: str, token: str) -> AccessKey | None:
+        """What a client signs with, if it is text at all. Raises InvalidToken, ExpiredToken."""
+        if not is_text(access) or not is_text(token):
+            return None
+        key = await self._gate.access_key(access, token)
+        if key is None and token:
+            raise S3Error("InvalidToken")
+        if key is not None and key.ends_us and self._env.wall_us() >= key.ends_us:
+            raise S3Error("ExpiredToken")
+        return key
+
+    def _host(self, header: bytes) -> str:
+        """The host of a Host header without its port, lower-case; remembered, it seldom changes."""
+        host = self._hosts.get(header)
+        if host is None:
+            host = header.decode("latin-1").strip().lower()
+            if not host.endswith("]"):
+                head, colon, port = host.rpartition(":")
+                host = head if colon and port.isdecimal() else host
+            if len(self._hosts) < HOSTS_MAX and len(header) < HOSTS_MAX:
+                self._hosts[header] = host
+        return host
+
+    def _subject(self, request: Request, code: str) -> tuple[tuple[str, str], ...]:
+        """What an error is about, for the codes that say so."""
+        if code == "NoSuchKey":
+            return (("Key", self._target(request).key),)
+        if code == "NoSuchVersion":
+            version_id = dict(query_pairs(request.query)).get("versionId", "")
+            return (("Key", self._target(request).key), ("VersionId", version_id))
+        if code in {"NoSuchBucket", "BucketNotEmpty"}:
+            return (("BucketName", self._target(request).bucket),)
+        return ()
+
+    def _refuse(self, request: Request, error: S3Error, request_id: str) -> Response:
+        """The error document; HEAD has no body to put it in."""
+        headers = [XML_TYPE, *error.headers]
+        if error.status in {400, 403}:  # clients of another region look here for the right one
+            headers.append(("x-amz-bucket-region", self._region))
+        if request.method == "HEAD":
+            return Response(error.status, headers)
+        wrapped = control.is_meant(request.path, request.headers)
+        subject = () if wrapped or error.fields else self._subject(request, error.code)
+        fields = (*error.fields, *subject, ("Resource", request.path))
+        body = error_document(
+            error.code, error.message, fields, request_id, _host_id(request_id), wrapped=wrapped
+        )
+        return Response(error.status, headers, body)
+
+
+def _host_id(request_id: str) -> str:
+    return base64.b64encode(request_id.encode()).decode()

@@ -1,0 +1,180 @@
+"""The Swift dialect's door: every request enters here and every answer leaves here.
+
+It names the transaction, parses the path, finds out who asks and whether they may, picks the handler,
+and turns every error of ours into Swift's form. Nothing a client sends in internal headers
+(`X-Backend-*` and their kin) is ever read, so there is nothing to strip.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Awaitable, Callable
+from functools import partial
+
+import msgspec
+
+from core.env import Env
+from core.errors import Refused, Unavailable
+from core.http.server import Request, Response
+from proxy.authenticator import Gate
+from proxy.swift import (
+    account,
+    bulk,
+    container,
+    copy,
+    cors,
+    formpost,
+    info,
+    static_web,
+    tempurl,
+    tempurl_handler,
+)
+from proxy.swift import object as objects
+from proxy.swift.auth import LOGIN_PATHS, Authority, authorise
+from proxy.swift.call import Call, Site
+from proxy.swift.errors import HTML, TEXT, SwiftError, response_of, status_page
+from proxy.swift.names import parse_path
+from proxy.swift.query import parse_query
+from proxy.traffic import PLACE
+from store.contract import Store
+
+log = logging.getLogger("ringstack.swift")
+
+Handler = Callable[[Call], Awaitable[Response]]
+
+# A page of some container must not find in the browser's cache what another page's token was answered
+VARY = ("Vary", "X-Auth-Token")
+
+ACCOUNT: dict[str, Handler] = {
+    "GET": account.get,
+    "HEAD": account.get,
+    "POST": account.post,
+    "PUT": account.put,
+    "DELETE": account.delete,
+}
+CONTAINER: dict[str, Handler] = {
+    "GET": container.get,
+    "HEAD": container.get,
+    "PUT": container.put,
+    "POST": container.post,
+    "DELETE": container.delete,
+}
+OBJECT: dict[str, Handler] = {
+    "GET": objects.get,
+    "HEAD": objects.get,
+    "PUT": objects.put,
+    "POST": objects.post,
+    "DELETE": objects.delete,
+    "COPY": copy.copy,
+}
+
+
+async def _plain(handler: Handler, call: Call) -> Response:
+    await authorise(call)
+    return await handler(call)
+
+
+def is_bulk(call: Call) -> bool:
+    """A request that names its objects in the body: each is authorised by itself."""
+    return (call.method in {"POST", "DELETE"} and "bulk-delete" in call.params) or (
+        call.method == "PUT" and "extract-archive" in call.params
+    )
+
+
+class SwiftFront:
+    """Answers the paths /v1/..., /auth/..., /info and /healthcheck, which asks whether this process `is_useful`."""
+
+    def __init__(
+        self,
+        store: Store,
+        env: Env,
+        gate: Gate,
+        *,
+        is_useful: Callable[[], bool] = lambda: True,
+    ) -> None:
+        self._site = Site(store, env, gate)
+        self._authority = Authority(self._site, gate)
+        self._is_useful = is_useful
+        self._info = msgspec.json.encode(info.capabilities(store.policies))
+
+    async def handle(self, request: Request) -> Response:
+        """Answer a request; never raises but for a client or connection that went away."""
+        transaction = request.context.get("id") or self._transaction()
+        try:
+            response = await self._route(request)
+        except (Refused, Unavailable) as error:
+            response = response_of(error)
+        except Exception:
+            log.exception("%s %s failed (%s)", request.method, request.path, transaction)
+            response = status_page(500)
+        headers = response.headers
+        headers.append(("X-Trans-Id", transaction))
+        headers.append(("X-Openstack-Request-Id", transaction))
+        return response
+
+    def _transaction(self) -> str:
+        env = self._site.env
+        return f"tx{env.random_bytes(11).hex()[:21]}-{env.wall_us() // 1_000_000:010x}"
+
+    async def _route(self, request: Request) -> Response:
+        path = request.path
+        if path.startswith(("/v1/", "/v1.0/")):
+            return await self._storage(request)
+        if path in LOGIN_PATHS or path.rstrip("/") in LOGIN_PATHS:
+            return await self._authority.login(request)
+        if path == "/info":
+            return self._about(request)
+        if path == "/healthcheck":
+            if self._is_useful():
+                return Response(200, [TEXT], b"OK")
+            return Response(503, [TEXT, ("Retry-After", "1")], b"too few storage devices answer")
+        if path in {"/v1", "/v1.0"}:
+            raise SwiftError(412, "Bad URL", html=True)
+        raise SwiftError(404)
+
+    async def _storage(self, request: Request) -> Response:
+        call = Call(self._site, request, parse_path(request.path), parse_query(request.query))
+        table = OBJECT if call.name else CONTAINER if call.container else ACCOUNT
+        if request.method == "OPTIONS":
+            return await cors.options(call, table)
+        if b"origin" not in call.headers:
+            response = await self._perform(call, table)
+            if call.method == "GET":
+                response.headers.append(VARY)
+            return response
+        container = call.container  # of the path, wherever the handler may lead
+        try:
+            response = await self._perform(call, table)
+        except (Refused, Unavailable) as error:
+            response = response_of(error)
+        response.headers.append(VARY)
+        await cors.decorate(call, container, response)
+        return response
+
+    async def _perform(self, call: Call, table: dict[str, Handler]) -> Response:
+        """Find out who asks, whether they may, and do it."""
+        handler = table.get(call.method)
+        is_temporary = call.params and tempurl.is_temporary(call.params)
+        if not is_temporary and formpost.is_form(call):
+            return await formpost.serve(call)
+        call.request.context[PLACE] = call.account, call.container
+        if is_temporary:
+            return await tempurl_handler.serve(call, handler)
+        await self._authority.identify(call)
+        if call.params and is_bulk(call):
+            if call.identity is None or call.identity.account != call.account:
+                del call.request.context[PLACE]  # its status does not tell what was refused
+            return await bulk.handle(call)
+        if handler is None:
+            await authorise(call)
+            raise SwiftError(405, headers=[("Allow", ", ".join([*table, "OPTIONS"]))])
+        if static_web.is_asked(call):
+            return await static_web.serve(call, partial(_plain, handler))
+        return await _plain(handler, call)
+
+    def _about(self, request: Request) -> Response:
+        if request.method == "OPTIONS":
+            return Response(200, [HTML, ("Allow", "HEAD, GET, OPTIONS")])
+        if request.method not in {"GET", "HEAD"}:
+            return status_page(405, [("Allow", "HEAD, GET, OPTIONS")])
+        return Response(200, [("Content-Type", "application/json; charset=UTF-8")], self._info)

@@ -1,0 +1,254 @@
+"""Bodies: a stream of pieces to stripes on the ring, and back.
+
+Memory is bounded: at most STRIPES_IN_FLIGHT stripes and the one being gathered are held while writing, and
+two windows while reading, whatever the object's size.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import itertools
+import logging
+from collections import deque
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator, Sequence
+from typing import NamedTuple
+
+from core.env import Env
+from core.errors import RingstackError
+from core.limits import INLINE_BYTES_MAX, STRIPE_BYTES
+from objectd.wire import BLOB_ID_BYTES, NOTHING_NEW
+from ring.policy import Policy
+from store.blobs import Blobs, Written
+from store.capacity import LOOK_S, Room
+from store.record import Extent, stripe_id
+
+log = logging.getLogger("ringstack.store")
+
+STRIPES_IN_FLIGHT = 3
+MD5_OFFLOAD_BYTES = 64 * 1024
+
+
+class StoredBody(NamedTuple):
+    """A body that is durable (as blobs) or small enough to travel in its register (inline).
+
+    `stamp`: the lowest generation in which a blob of it was written or touched.
+    """
+
+    manifest: tuple[Extent, ...]
+    inline: bytes
+    size: int
+    md5: str
+    stamp: int = NOTHING_NEW
+
+
+class BodyWriter:
+    """Writes one body. After `abandon`, the blobs written so far are given back.
+
+    With `room`, a slow upload protects its stripes from the frequent garbage collection passes
+    that run while a device is nearly full.
+    """
+
+    def __init__(
+        self, env: Env, blobs: Blobs, policy: Policy, owner: bytes, room: Room | None = None
+    ) -> None:
+        self._room = room
+        self._refresher: asyncio.Task[None] | None = None
+        self._refreshed_stamps: dict[bytes, int] = {}  # By blob ID.
+        self._env = env
+        self._blobs = blobs
+        self._policy = policy
+        self._owner = owner
+        self._md5 = hashlib.md5(usedforsecurity=False)
+        self._hashed = True
+        self._size = 0
+        self._first = b""  # id of the first stripe
+        self._count = 0
+        self._written: list[Written] = []
+        self._writes: deque[asyncio.Task[Written]] = deque()
+
+    async def write(
+        self,
+        body: AsyncIterator[bytes],
+        *,
+        hashed: bool = True,
+        inline_bytes_max: int = INLINE_BYTES_MAX,
+    ) -> StoredBody:
+        """Consume the body. Whatever it raises is passed on after the stripes written are dropped."""
+        self._hashed = hashed
+        try:
+            rest = await self._stripes(body)
+            if not self._written and not self._writes and len(rest) <= inline_bytes_max:
+                self._md5.update(rest)
+                return StoredBody((), rest, len(rest), self._digest)
+            if rest:
+                await self._put(rest)
+            return await self._finish()
+        except BaseException:
+            await self.abandon()
+            raise
+        finally:
+            if self._refresher is not None:
+                self._refresher.cancel()
+
+    async def _refresh_stamps(self, room: Room) -> None:
+        """Touch the stored stripes regularly while space is low. No record references them yet."""
+        while True:
+            await asyncio.sleep(LOOK_S)
+            if await room.low_s() is None:
+                continue
+            extents = [stripe.extent for stripe in self._stored_stripes()]
+            try:
+                stamp = await self._blobs.touch(extents)
+            except RingstackError as error:
+                log.info("could not refresh the stripes of an upload: %s", error.message)
+                continue
+            self._refreshed_stamps |= {extent.blob: stamp for extent in extents}
+
+    def _stored_stripes(self) -> list[Written]:
+        finished = (write for write in self._writes if write.done() and not write.cancelled())
+        return self._written + [write.result() for write in finished if not write.exception()]
+
+    async def _finish(self) -> StoredBody:
+        while self._writes:
+            self._written.append(await self._writes.popleft())
+        extents = (Extent(self._first, self._policy.id, self._size, 0, self._size),)
+        stamp = min(
+            self._refreshed_stamps.get(stripe.extent.blob, stripe.stamp) for stripe in self._written
+        )
+        return StoredBody(extents, b"", self._size, self._digest, stamp)
+
+    @property
+    def _digest(self) -> str:
+        return self._md5.hexdigest() if self._hashed else ""
+
+    async def write_whole(self, body: bytes) -> StoredBody:
+        """A body in memory that is too large to travel in its register, and whose MD5 nobody wants."""
+        stripes = [body[at : at + STRIPE_BYTES] for at in range(0, len(body), STRIPE_BYTES)]
+        try:
+            for stripe in stripes:
+                await self._send(stripe)
+            return await self._finish()
+        except BaseException:
+            await self.abandon()
+            raise
+
+    async def _stripes(self, body: AsyncIterator[bytes]) -> bytes:
+        """Send every whole stripe on its way; return what remains."""
+        parts: list[bytes | memoryview] = []
+        have = 0
+        async for chunk in body:
+            rest = memoryview(chunk)
+            while have + len(rest) >= STRIPE_BYTES:
+                cut = STRIPE_BYTES - have
+                parts.append(rest[:cut])
+                await self._put(b"".join(parts))
+                if self._refresher is None and self._room is not None:
+                    self._refresher = asyncio.create_task(self._refresh_stamps(self._room))
+                parts, have, rest = [], 0, rest[cut:]
+            if rest:
+                parts.append(rest if len(rest) < len(chunk) else chunk)
+                have += len(rest)
+        return b"".join(parts)
+
+    async def _send(self, stripe: bytes) -> None:
+        while len(self._writes) >= STRIPES_IN_FLIGHT:
+            self._written.append(await self._writes.popleft())
+        self._first = self._first or self._env.random_bytes(BLOB_ID_BYTES)
+        blob = stripe_id(self._first, self._count)
+        self._size += len(stripe)
+        self._count += 1
+        writing = self._blobs.write(self._policy, self._owner, stripe, blob)
+        self._writes.append(asyncio.get_running_loop().create_task(writing))
+
+    async def _put(self, stripe: bytes) -> None:
+        await self._send(stripe)
+        if not self._hashed:
+            return
+        if len(stripe) > MD5_OFFLOAD_BYTES:
+            await self._env.offload(lambda: self._md5.update(stripe))
+        else:
+            self._md5.update(stripe)
+
+    async def abandon(self) -> None:
+        """Wait for writes under way and ask the devices to forget everything."""
+        results = await asyncio.gather(*self._writes, return_exceptions=True)
+        self._writes.clear()
+        written = self._written + [done for done in results if isinstance(done, Written)]
+        self._blobs.drop((one.extent.blob, one.extent.policy) for one in written)
+
+
+async def read_extents(
+    blobs: Blobs, manifest: Sequence[Extent], start: int, length: int
+) -> AsyncGenerator[bytes | memoryview, None]:
+    """Bytes [start, start+length) of a body, reading one window ahead of the consumer."""
+    windows = _windows(blobs, manifest, start, length)
+    first = next(windows, None)
+    if first is None:
+        return
+    if first[2] == length:
+        yield await blobs.read(*first)
+        return
+    ahead: asyncio.Task[bytes | memoryview] | None = None
+    loop = asyncio.get_running_loop()
+    try:
+        for extent, offset, size in itertools.chain((first,), windows):
+            following = loop.create_task(_read(blobs, extent, offset, size))
+            following.add_done_callback(_note_failure)
+            if ahead is not None:
+                current, ahead = ahead, following
+                yield await current
+            else:
+                ahead = following
+        if ahead is not None:
+            yield await ahead
+    finally:
+        if ahead is not None:
+            ahead.cancel()
+
+
+def _note_failure(reading: asyncio.Task[bytes | memoryview]) -> None:
+    """A window read ahead may fail after the reader has gone; then nobody else asks why."""
+    if not reading.cancelled():
+        reading.exception()
+
+
+async def _read(blobs: Blobs, extent: Extent, offset: int, size: int) -> bytes | memoryview:
+    return await blobs.read(extent, offset, size)
+
+
+def _windows(
+    blobs: Blobs, manifest: Sequence[Extent], start: int, length: int
+) -> Iterator[tuple[Extent, int, int]]:
+    """(extent, offset in it, bytes) covering the range, each one read."""
+    position, end = 0, start + length
+    for extent in manifest:
+        low, high = max(start, position), min(end, position + extent.length)
+        if low < high:
+            for blob in extent.blobs(low - position, high - low):
+                window = blobs.window_bytes(blob)
+                for at in range(0, blob.length, window):
+                    yield blob, at, min(window, blob.length - at)
+        position += extent.length
+        if position >= end:
+            return
+
+
+def slice_extents(manifest: Sequence[Extent], start: int, length: int) -> list[Extent]:
+    """The extents that name bytes [start, start+length) of a body, without copying anything."""
+    result: list[Extent] = []
+    position, end = 0, start + length
+    for extent in manifest:
+        low, high = max(start, position), min(end, position + extent.length)
+        if low < high:
+            result.append(
+                Extent(
+                    extent.blob,
+                    extent.policy,
+                    extent.blob_size,
+                    extent.start + low - position,
+                    high - low,
+                )
+            )
+        position += extent.length
+    return result

@@ -1,0 +1,71 @@
+"""The time by which things are deleted for good. A clock that leaps ahead is not believed for an hour.
+
+What time it has been for certain is noted in the cluster, so a process that starts with a wrong clock finds out as well.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+import xxhash
+
+from core.env import Env
+from core.errors import RingstackError
+from core.jump_safe_clock import LASTING_S, SECOND_US, PatientClock
+from store import names
+from store.record import ObjectRecord
+from store.registers import NewRecord, Register, Registers, Stored
+
+log = logging.getLogger("ringstack.expirer")
+
+NOTE = Register(xxhash.xxh3_128_digest(b"certain time"), b"note", 0)
+NOTE_EVERY_US = 600 * SECOND_US
+
+
+class CertainTime:
+    """Of one process."""
+
+    def __init__(self, env: Env, registers: Registers) -> None:
+        self._env = env
+        self._registers = registers
+        self._clock: PatientClock | None = None
+        self._noted_us = 0
+        self._least_us = (
+            0  # the latest that was known for certain, less the steady clock at that moment
+        )
+
+    async def now_us(self) -> int:
+        """Never later than the wall clock. Raises Unavailable while nobody can tell."""
+        wall_us, steady_s = self._env.wall_us(), asyncio.get_running_loop().time()
+        if self._clock is None:
+            self._noted_us = _noted_us(await self._registers.read(NOTE))
+            self._least_us = self._noted_us - int(steady_s * SECOND_US)
+            is_near = not self._noted_us or wall_us - self._noted_us < LASTING_S * SECOND_US
+            self._clock = PatientClock(wall_us if is_near else self._noted_us, steady_s)
+        now_us = self._clock.read_us(wall_us, steady_s)
+        self._least_us = max(self._least_us, now_us - int(steady_s * SECOND_US))
+        if now_us - self._noted_us >= NOTE_EVERY_US:
+            await self._note(now_us)
+        return now_us
+
+    async def least_us(self) -> int:
+        """The same, and not earlier than it was known to be: for what lasts from now on, where a clock may be behind. Raises Unavailable."""
+        now_us = await self.now_us()
+        return max(now_us, self._least_us + int(asyncio.get_running_loop().time() * SECOND_US))
+
+    async def _note(self, now_us: int) -> None:
+        entry = names.object_entry(ObjectRecord(now_us, 0, "", "", {}, (), 0), b"")
+
+        def later(stored: Stored) -> NewRecord | None:
+            return entry if _noted_us(stored) < now_us else None
+
+        self._noted_us = now_us  # it is tried again no sooner than the next is due
+        try:
+            await self._registers.mutate(NOTE, later)
+        except RingstackError as error:
+            log.info("the time is not noted: %s", error.message)
+
+
+def _noted_us(stored: Stored) -> int:
+    return names.decode_object(stored.record).modified_us if stored.exists else 0

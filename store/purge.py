@@ -1,0 +1,161 @@
+"""What nobody can name any more: uploads that were never finished when their container was deleted, parts that outlive their upload.
+
+A container of the same name is another one, so whoever deletes a container removes its uploads. Should he die over it, a note that was written
+before the container went *expires*, and the expirer of any proxy goes on. A part may land after its upload has ended; who stored it takes it away
+again, and should he have died, the expirer does, which is told of each part once a day.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+import xxhash
+
+from core.errors import Full, NotFound, RingstackError
+from core.limits import LISTING_LIMIT_MAX
+from store import envelope, names, versions
+from store.concurrent import each
+from store.containers import Containers, Handle
+from store.ranges import Ranges
+from store.reaper import Reaper
+from store.record import PARTS, UPLOADS, VERSIONS, ListQuery, ObjectName, ObjectRecord, Summary
+from store.registers import NewRecord, Register, Registers, Stored, same
+
+log = logging.getLogger("ringstack.store")
+
+DELETED_RANGE = xxhash.xxh3_128_digest(b"deleted containers")
+NOTE_S = 600  # long after the deletion has been done or given up, whatever clocks say
+AT_ONCE = 16
+
+
+class Purge:
+    """Empties the ranges of deleted containers."""
+
+    def __init__(
+        self, registers: Registers, ranges: Ranges, containers: Containers, reaper: Reaper
+    ) -> None:
+        self._registers = registers
+        self._ranges = ranges
+        self._containers = containers
+        self._reaper = reaper
+        self._tasks: set[asyncio.Task[None]] = set()
+
+    async def promise(self, account: str, container: str, handle: Handle, now_us: int) -> bool:
+        """Note what will be left of a container that is about to go, fenced at its stage; False: nothing."""
+        record = handle.record
+        for space in (UPLOADS, PARTS, VERSIONS):
+            query = ListQuery(limit=1)
+            page = await self._ranges.page(handle.range_id(space), record.stage, query, Summary)
+            if page.rows:
+                break
+        else:
+            return False
+        about = {
+            "account": account,
+            "container": container,
+            "incarnation": record.incarnation.hex(),
+            "stage": str(record.stage),
+        }
+        expires_s = now_us // 1_000_000 + NOTE_S
+        note = names.object_entry(ObjectRecord(now_us, 0, "", "", about, (), 0, expires_s), b"")
+        try:
+            await self._registers.mutate(_note_of(record.incarnation), lambda _: note)
+        except Full:  # what makes room is done without a promise
+            log.info("a container is deleted without a note of what is left in it")
+        return True
+
+    def begin(self, handle: Handle) -> None:
+        """Remove what is left, beside everything else."""
+        stage = handle.record.stage
+        task = asyncio.get_running_loop().create_task(self._try(handle.record.incarnation, stage))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _try(self, incarnation: bytes, stage: int) -> None:
+        try:
+            await self._finish(incarnation, stage)
+        except RingstackError as error:
+            log.info("a deleted container is emptied later: %s", error.message)
+
+    async def go_on(self, name: bytes) -> None:
+        """A note has expired. Raises what stands in the way."""
+        stored = await self._registers.read(Register(DELETED_RANGE, name, 0))
+        if not stored.exists:
+            return
+        about = names.decode_object(stored.record).attributes
+        incarnation = bytes.fromhex(about["incarnation"])
+        try:
+            living = await self._containers.read(about["account"], about["container"])
+        except NotFound:
+            living = None
+        if living is not None and living.record.incarnation == incarnation:
+            # it was not deleted after all; since then it may have been, with a new word on the note
+            await self._registers.mutate(
+                _note_of(incarnation),
+                lambda now: NewRecord(envelope.NIL) if now.ballot == stored.ballot else None,
+            )
+        else:
+            await self._finish(incarnation, int(about["stage"]))
+
+    async def see_to_part(self, part: Register, now_us: int) -> bool:
+        """Remove a part without its upload, or have it looked at again later; False when there is nothing to do. Raises what stands in the way."""
+        stored = await self._registers.read(part, inline=False)
+        whole = names.decode_object(stored.record).part_of if stored.exists else None
+        if whole is None or stored.expires_s * 1_000_000 > now_us:
+            return False
+        if not await self._is_there(whole, part):
+            await self._remove(part)
+            return True
+        again_s = now_us // 1_000_000 + names.PART_LOOK_S
+
+        def put_off(now: Stored) -> NewRecord | None:
+            return same(now)._replace(expires_s=again_s) if now.exists else None
+
+        await self._registers.mutate(part, put_off, needs_inline=True)
+        return True
+
+    async def _is_there(self, whole: ObjectName, part: Register) -> bool:
+        """A record to which another one belongs: a part to its upload, what is long of a version to the object that has it."""
+
+        async def use(handle: Handle) -> bool:
+            range_id, stage = handle.range_id(whole.space), handle.record.stage
+            if part.range_id not in {handle.range_id(PARTS), handle.range_id(VERSIONS)}:
+                return False  # another container has the name now
+            register = Register(range_id, whole.name.encode(), stage)
+            stored = await self._registers.read(register, inline=False)
+            if part.range_id == handle.range_id(PARTS):
+                return stored.exists
+            found = names.decode_object(stored.record) if stored.exists else None
+            return part.name.decode() in {one.aside for one in versions.history(found)}
+
+        try:
+            return await self._containers.at_stage(whole.account, whole.container, use)
+        except NotFound:
+            return False
+
+    async def _finish(self, incarnation: bytes, stage: int) -> None:
+        for space in (PARTS, VERSIONS, UPLOADS):
+            await self._empty(names.container_range(incarnation, space), stage)
+        await self._remove(_note_of(incarnation))
+
+    async def _empty(self, range_id: bytes, stage: int) -> None:
+        async def remove(name: str) -> None:
+            await self._remove(Register(range_id, name.encode(), stage))
+
+        query = ListQuery(limit=LISTING_LIMIT_MAX)
+        while True:
+            page = await self._ranges.page(range_id, stage, query, Summary)
+            await each([row.name for row in page.rows], remove, at_once=AT_ONCE)
+            if not page.truncated:
+                return
+
+    async def _remove(self, register: Register) -> None:
+        outcome = await self._registers.mutate(
+            register, lambda now: NewRecord(envelope.NIL) if now.exists else None
+        )
+        self._reaper.replaced(outcome)
+
+
+def _note_of(incarnation: bytes) -> Register:
+    return Register(DELETED_RANGE, incarnation.hex().encode(), 0)

@@ -1,0 +1,269 @@
+"""One round of a protocol: the same call to several replicas, until enough have answered.
+
+A round asks the replicas in `first`, and the others when one of those fails or when `hedge_s` has
+passed. It ends when `enough` says so, when everyone has answered, at its timeout, or shortly after
+a refusal or answers with which one can go on (`usable`): then a replica that does not answer is not waited for. What came until
+then is returned. Late answers are dropped.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Coroutine, Sequence
+from typing import Any
+
+from core.env import Buffer
+from core.rpc.frame import Frame
+from objectd import wire
+from store.cluster import Target
+from store.majority import Majority
+
+Replies = dict[int, Frame]
+Enough = Callable[[Replies], bool]
+
+HEDGE_S = 0.05
+SLOW_FOR_S = 3.0
+REFUSED_WAIT_S = 0.15  # how long others may take once one has refused
+_NO = frozenset({wire.REFUSED, wire.STALE, wire.OLD_RING})
+
+
+class Round:
+    """State of one round. `replies` maps the replica's position to its answer."""
+
+    __slots__ = (
+        "_calls",
+        "_future",
+        "_impatient",
+        "_loop",
+        "_message",
+        "_refused_wait_s",
+        "_rest_s",
+        "_then",
+        "_timer",
+        "_unasked",
+        "enough",
+        "replies",
+        "targets",
+        "usable",
+    )
+
+    def __init__(
+        self,
+        targets: Sequence[Target],
+        operation: int,
+        heads: Callable[[int], bytes],
+        *,
+        body: Buffer = b"",
+        enough: Enough,
+        usable: Enough | None = None,
+    ) -> None:
+        self.targets = targets
+        self.usable = usable
+        self._message = (operation, heads, body)
+        self.enough = enough
+        self._loop = asyncio.get_running_loop()
+        self._future: asyncio.Future[None] = self._loop.create_future()
+        self._calls: list[tuple[Target, int]] = []
+        self._timer: asyncio.TimerHandle | None = None
+        self._rest_s = 0.0
+        self._refused_wait_s = REFUSED_WAIT_S
+        self._impatient = False
+        self._then: Callable[[], None] | None = None
+        self._unasked: list[int] = []
+        self.replies: Replies = {}
+
+    async def run(
+        self,
+        *,
+        first: Sequence[int] | None = None,
+        hedge_s: float = HEDGE_S,
+        timeout_s: float,
+        refused_wait_s: float = REFUSED_WAIT_S,
+    ) -> Replies:
+        """Run the round and return the answers that came in time, by position."""
+        self.begin(first=first, hedge_s=hedge_s, timeout_s=timeout_s, refused_wait_s=refused_wait_s)
+        return await self.end()
+
+    def begin(
+        self,
+        *,
+        first: Sequence[int] | None = None,
+        hedge_s: float = HEDGE_S,
+        timeout_s: float,
+        refused_wait_s: float = REFUSED_WAIT_S,
+        at_once: bool = False,
+        then: Callable[[], None] | None = None,
+    ) -> None:
+        """Make the calls; `end` has the answers.
+
+        `at_once`: they do not wait for others of this turn of the loop, with which they would share a system call.
+        `then` is called as soon as there are enough answers.
+        """
+        self._then = then
+        self._refused_wait_s = refused_wait_s
+        everyone = range(len(self.targets))
+        asked = list(everyone) if first is None else list(first)
+        self._unasked = [position for position in everyone if position not in asked]
+        if self._unasked:
+            self._rest_s = timeout_s - hedge_s
+            self._timer = self._loop.call_later(hedge_s, self._tick)
+        else:
+            self._timer = self._loop.call_later(timeout_s, self._finish)
+        for position in asked:
+            self._ask(position, at_once=at_once)
+
+    async def end(self) -> Replies:
+        """Wait for enough answers, and return those that came in time, by position."""
+        try:
+            if not self._future.done():
+                await self._future
+        finally:
+            if self._timer is not None:
+                self._timer.cancel()
+            for target, number in self._calls:
+                target.link.forget(number)
+        return self.replies
+
+    def tell_rest(self) -> None:
+        """Let those who were not asked have the message as well, in a moment."""
+        operation, heads, body = self._message
+        for position in self._unasked:
+            target = self.targets[position]
+            target.link.tell(operation, target.device, heads(position), body)
+
+    def _ask(self, position: int, *, at_once: bool = False) -> None:
+        operation, heads, body = self._message
+        target = self.targets[position]
+
+        def reply(frame: Frame) -> None:
+            self._answered(position, frame)
+
+        number = target.link.call(
+            operation, target.device, heads(position), body, reply, at_once=at_once
+        )
+        self._calls.append((target, number))
+
+    def _tick(self) -> None:
+        """The first time to hedge, then to give up: one timer at a time."""
+        self._note_slow()
+        self._timer = self._loop.call_later(self._rest_s, self._finish)
+        self._ask_rest()
+
+    @property
+    def _silent(self) -> list[Target]:
+        """Those who were asked and have not answered."""
+        there = self.replies.keys() | set(self._unasked)
+        return [target for position, target in enumerate(self.targets) if position not in there]
+
+    def _note_slow(self) -> None:
+        now_s = self._loop.time()
+        for target in self._silent:
+            note_slow(target, now_s)
+
+    def _ask_rest(self) -> None:
+        unasked, self._unasked = self._unasked, []
+        for position in unasked:
+            self._ask(position)
+
+    def _answered(self, position: int, frame: Frame) -> None:
+        if self._future.done():
+            return
+        self.replies[position] = frame
+        if self.enough(self.replies):
+            self._finish()
+            if self._then is not None:
+                self._then()
+            return
+        asked_all_answered = len(self.replies) + len(self._unasked) == len(self.targets)
+        if self._unasked and (frame.status != wire.OK or asked_all_answered):
+            self._ask_rest()  # whose answer may come at once
+        if len(self.replies) == len(self.targets):
+            self._finish()
+        elif not self._future.done() and (
+            frame.status in _NO or (self.usable is not None and self.usable(self.replies))
+        ):
+            self._hurry()
+
+    def _hurry(self) -> None:
+        """Wait for the others only a little longer, and less for those that kept somebody waiting a moment ago."""
+        if self._impatient:
+            return
+        self._impatient = True
+        if self._timer is not None:
+            self._timer.cancel()
+        now_s = self._loop.time()
+        slow = all(is_slow(target, now_s) for target in self._silent)
+        wait_s = min(HEDGE_S, self._refused_wait_s) if slow else self._refused_wait_s
+        self._timer = self._loop.call_later(wait_s, self._leave)
+
+    def _leave(self) -> None:
+        """Go on without those that are silent."""
+        self._note_slow()
+        self._finish()
+
+    def _finish(self) -> None:
+        if not self._future.done():
+            self._future.set_result(None)
+
+
+def preferred(targets: Sequence[Target], majority: Majority, turn: int) -> list[int]:
+    """Positions to ask first, a majority: connected replicas, starting at `turn` so that load spreads.
+
+    Those that kept somebody waiting a moment ago come after the others.
+    """
+    total = len(targets)
+    order = [(turn + step) % total for step in range(total)]
+    if len(majority.sets) > 1:  # those that count in both sets first
+        order.sort(key=lambda position: not majority.shared(position))
+    now_s = asyncio.get_running_loop().time()
+    reluctance = [_reluctance(target, now_s) for target in targets]
+    if any(reluctance):
+        order.sort(key=reluctance.__getitem__)
+    chosen: list[int] = []
+    for position in order:
+        chosen.append(position)
+        if majority.of(chosen):
+            break
+    return chosen
+
+
+def _reluctance(target: Target, now_s: float) -> int:
+    """0 of one that answers at once, as far as is known."""
+    return (0 if target.link.up else 2) + is_slow(target, now_s)
+
+
+def is_slow(target: Target, now_s: float) -> bool:
+    """The device kept somebody waiting a moment ago."""
+    until_s = target.link.slow_until_s.get(target.device)
+    return until_s is not None and until_s > now_s
+
+
+def note_slow(target: Target, now_s: float) -> None:
+    """The device keeps somebody waiting."""
+    target.link.slow_until_s[target.device] = now_s + SLOW_FOR_S
+
+
+async def ask_each(
+    calls: Sequence[tuple[Target, Coroutine[Any, Any, None]]],
+    enough: Callable[[], bool],
+    timeout_s: float,
+) -> None:
+    """Make different calls to several devices, and wait until all have answered, or there is `enough` without the slow ones."""
+    loop = asyncio.get_running_loop()
+    tasks = {loop.create_task(work): target for target, work in calls}
+    until_s = loop.time() + timeout_s
+    prompt = [task for task, target in tasks.items() if not is_slow(target, loop.time())]
+    try:
+        if prompt:
+            await asyncio.wait(prompt, timeout=REFUSED_WAIT_S)
+        late = {task for task in tasks if not task.done()}
+        for task in late:
+            note_slow(tasks[task], loop.time())
+        while late and not enough() and loop.time() < until_s:
+            left_s = until_s - loop.time()
+            _, late = await asyncio.wait(late, timeout=left_s, return_when=asyncio.FIRST_COMPLETED)
+        for task in tasks.keys() - late:
+            task.result()
+    finally:
+        for task in tasks:
+            task.cancel()

@@ -1,0 +1,26 @@
+"""What the devices of a cluster say of themselves."""
+
+from __future__ import annotations
+
+import asyncio
+
+from objectd import wire
+from store.cluster import Cluster, Target
+
+ANSWER_S = 2.0
+
+
+async def statuses_of(cluster: Cluster) -> list[wire.DeviceStatus]:
+    """Of all whose process answers at once, in any order."""
+    processes = {target.link: target for target in cluster.targets}
+    told = await asyncio.gather(*map(_ask, processes.values()))
+    return [one for some in told for one in some]
+
+
+async def _ask(target: Target) -> list[wire.DeviceStatus]:
+    try:
+        async with asyncio.timeout(ANSWER_S):
+            frame = await target.link.ask(wire.STATUS, target.device, b"")
+    except TimeoutError:
+        return []
+    return wire.decode_status(frame.body) if frame.status == wire.OK else []

@@ -1,0 +1,105 @@
+"""The garbage collection loops, which run at a bounded rate.
+
+Tombstones are reclaimed every ten minutes. Unreferenced blobs are collected once a day, and
+continuously while a device is nearly full.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+
+from core.errors import RingstackError
+from store.capacity import HURRIED_S, LOOK_S, Room
+from store.cluster import Cluster
+from store.repair.throttle import Pace
+from store.sweep.orphans import Orphans, Swept
+from store.sweep.tombstones import Tombstones
+
+log = logging.getLogger("ringstack.sweep")
+
+TOMBSTONES_EVERY_S = 600.0
+LOOK_EVERY_S = 600.0  # whether a sweep is due, or one that was put off can go on
+SWEEP_EVERY_US = 24 * 3600 * 1_000_000  # an upload that takes longer may be refused at its end
+URGENT_REST_FACTOR = 3  # Urgent passes spend at most a quarter of the time scanning records.
+RATE_BYTES_S = 8 * 1024 * 1024
+
+
+async def run_for_ever(cluster: Cluster, node: str) -> None:
+    """For the life of the process, while this node has the first device of the ring.
+
+    One runner is enough; two at a time only put each other off.
+    """
+    await asyncio.gather(_tombstones(cluster, node), _orphans(cluster, node))
+
+
+def _ours(cluster: Cluster, node: str) -> bool:
+    return cluster.epoch.devices[0].node == node
+
+
+async def _tombstones(cluster: Cluster, node: str) -> None:
+    sweep = Tombstones(cluster, Pace(RATE_BYTES_S))
+    while True:
+        await asyncio.sleep(TOMBSTONES_EVERY_S * (0.75 + 0.5 * cluster.env.random()))
+        if not _ours(cluster, node):
+            continue
+        done = await sweep.one_pass()
+        if done.names:
+            log.info("%d tombstones were reclaimed", done.names)
+
+
+async def _orphans(cluster: Cluster, node: str) -> None:
+    sweep, room = Orphans(cluster, Pace(RATE_BYTES_S)), Room(cluster)
+    loop = asyncio.get_running_loop()
+    next_check_s = loop.time() + LOOK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
+    while True:
+        await asyncio.sleep(LOOK_S)
+        if not _ours(cluster, node):
+            continue
+        if await room.low_s() is not None:
+            await _collect_urgently(sweep, room)
+        if loop.time() < next_check_s:
+            continue
+        next_check_s = loop.time() + LOOK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
+        try:
+            if await sweep.due(SWEEP_EVERY_US):
+                _log_pass(await sweep.one_pass())
+        except RingstackError as error:
+            log.debug("no sweep yet: %s", error.message)
+
+
+async def _collect_urgently(sweep: Orphans, room: Room) -> None:
+    """Run one pass while a device is nearly full, then rest in proportion to its work.
+
+    Only a pass can free the blobs that a copy has shared, or that a killed proxy had queued for
+    deletion. Running uploads and downloads use blobs that no record references. Proxies touch
+    those blobs while space is low, so the pass first waits for every proxy to do so.
+    """
+    loop = asyncio.get_running_loop()
+    scan_start_s: float | None = None
+
+    async def wait_for_transfers() -> bool:
+        nonlocal scan_start_s
+        deadline_s = loop.time() + HURRIED_S
+        while loop.time() < deadline_s:
+            await asyncio.sleep(LOOK_S)
+            if await room.low_s() is None:
+                return False
+        scan_start_s = loop.time()
+        return True
+
+    result = await sweep.one_pass(wait_for_transfers)
+    if result.dropped:
+        _log_pass(result)
+    if scan_start_s is None:
+        await asyncio.sleep(HURRIED_S)
+    else:
+        await asyncio.sleep(URGENT_REST_FACTOR * (loop.time() - scan_start_s))
+
+
+def _log_pass(result: Swept) -> None:
+    log.info(
+        "sweep %d: %d old blobs looked at, %d dropped%s",
+        *(result.generation, result.looked_at, result.dropped),
+        f"; put off: {result.problem}" if result.problem else "",
+    )
