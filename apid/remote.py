@@ -15,7 +15,7 @@ from core.auth.service_token import ServiceIdentity
 from core.installation import Config, Installation, near_url
 from meterd.contract import Measures
 from meterd.service import AccountOf
-from volume.port import Volumes
+from volume.contract import Volumes
 
 
 class Remote(NamedTuple):

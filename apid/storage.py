@@ -10,8 +10,8 @@ from store.cluster_store import ClusterStore
 from store.connect import connect
 from store.contract import Store
 from store.record import ListQuery
-from volume.library import volumes_on
-from volume.port import Volumes
+from volume.contract import Volumes
+from volume.manager import volumes_on
 
 
 async def account_in(store: Store, project_id: str) -> Account:

@@ -6,7 +6,7 @@ from contextlib import suppress
 
 from core.errors import NotFound, Refused
 from core.jobs.attempt import confirm
-from volume.port import Disk, Volumes
+from volume.contract import Disk, Volumes
 
 PIECE_BYTES = 1 << 20
 WINDOW_BYTES = 1 << 30

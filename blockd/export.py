@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 
 from blockd.port import Limits
 from core.errors import Unavailable
-from volume.port import Disk
+from volume.contract import Disk
 
 SECRET_INFO = b"ringstack nbd export "
 BURST_S = 1.0  # so many seconds' worth may be used at once after a pause

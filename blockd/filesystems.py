@@ -17,7 +17,7 @@ import msgspec
 from blockd.copying import COPY, PIECE_BYTES, WrittenSince, last_writer
 from core.errors import Refused, failure_reason
 from core.runtime import command
-from volume.port import BLOCK_BYTES, Volumes
+from volume.contract import BLOCK_BYTES, Volumes
 
 MIB = 1 << 20
 TIMEOUT_S = 300.0

@@ -29,7 +29,7 @@ from blockd.wire import OpenCall, RelayCall
 from core.checksummed_json import with_sum, without_sum
 from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
 from core.real import write_durably
-from volume.port import Disk, Overtaken, Taken, Told, VolumeInfo, Volumes
+from volume.contract import Disk, Overtaken, Taken, Told, VolumeInfo, Volumes
 
 log = logging.getLogger("ringstack.block")
 

@@ -20,8 +20,8 @@ from core.rpc.mtls import Trust
 from core.runtime import daemon
 from store.cluster_store import ClusterStore
 from store.connect import connect
-from volume.library import volumes_on
-from volume.port import BLOCK_STORAGE
+from volume.contract import BLOCK_STORAGE
+from volume.manager import volumes_on
 
 CONNECT_S = 5.0
 EXPORTS = "exports.json"

@@ -22,7 +22,7 @@ from core.errors import NotFound
 from core.sql import rows
 from core.sql.database import Connection, changed, happened
 from core.sql.rows import Row
-from volume.port import SnapshotInfo, VolumeInfo
+from volume.contract import SnapshotInfo, VolumeInfo
 
 TABLE = unmanaged.unmanaged
 INTERNAL = ("copy-", "upload-", "backup-", "restore-")

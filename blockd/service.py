@@ -12,7 +12,7 @@ from core.env import Env
 from core.sql.callbacks import Callbacks
 from core.sql.database import Database
 from imaged.image_api import ImageAPI
-from volume.port import Volumes
+from volume.contract import Volumes
 
 ZONE = "nova"  # the one availability zone, by the name that clients expect of a cloud with one
 BACKEND = "ringstack"

@@ -6,7 +6,7 @@ process has written the kernel still has. When the machine dies the clients on i
 files may have holes, and is of no use (`spool_root`). Clients on other machines live on: they are answered when a write is
 durable, and have nothing here (`nbd.transmission`).
 
-The files are a journal of the volume's changes in the order in which the volume took them (`volume.port.Attachment`), whoever
+The files are a journal of the volume's changes in the order in which the volume took them (`volume.contract.Attachment`), whoever
 waits for what. Two rules make a replay right at any moment:
 
 - The files hold nothing, or every change from some durable one up to the last that was taken. So a replay puts no older write over a newer one.
@@ -38,7 +38,7 @@ import xxhash
 
 from core.errors import Corrupt, RingstackError, Unavailable
 from core.real import boot_id, make_directory, memory_id
-from volume.port import Attachment, Mark, Taken, Told
+from volume.contract import Attachment, Mark, Taken, Told
 
 log = logging.getLogger("ringstack.volume")
 
@@ -161,13 +161,13 @@ class Spool:
         self._at = 0
 
     def change(self, offset: int, length: int, data: bytes | memoryview | None) -> Mark:
-        """See `volume.port.Journal`."""
+        """See `volume.contract.Journal`."""
         kind = ZERO if data is None else WRITE
         self.take(Record(kind, offset, length, b"" if data is None else data))
         return self._end
 
     def sent(self, entry: str, mark: Mark) -> None:
-        """See `volume.port.Journal`."""
+        """See `volume.contract.Journal`."""
         self._queue(_sent(entry, self._end - mark))
 
     def take(self, record: Record) -> None:
@@ -295,12 +295,12 @@ class Replay:
             at += record.change_bytes
 
     def change(self, offset: int, length: int, data: bytes | memoryview | None) -> Mark:
-        """See `volume.port.Journal`. It may be half a record, which is then replayed again."""
+        """See `volume.contract.Journal`. It may be half a record, which is then replayed again."""
         del offset, length, data
         return self._at
 
     def sent(self, entry: str, mark: Mark) -> None:
-        """See `volume.port.Journal`."""
+        """See `volume.contract.Journal`."""
         with contextlib.suppress(OSError):  # a full disk: the next replay would begin earlier
             self._spool.replayed(entry, self._end - mark)
 

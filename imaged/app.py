@@ -34,7 +34,7 @@ from imaged.library import Library
 from imaged.migrations import SCHEMA
 from imaged.rules import RULES
 from imaged.worker import worker_of
-from volume.port import Volumes
+from volume.contract import Volumes
 
 PREFIX = "/image"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v2/"})

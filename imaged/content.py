@@ -18,7 +18,7 @@ from typing import NamedTuple
 
 from core.errors import NotFound, Refused
 from imaged.library import Library
-from volume.port import BLOCK_BYTES, BLOCK_STORAGE, Disk, Extent
+from volume.contract import BLOCK_BYTES, BLOCK_STORAGE, Disk, Extent
 
 PIECE_BYTES = 4 << 20
 READ_BYTES = 1 << 20

@@ -12,7 +12,7 @@ from core.env import Env
 from core.sql.callbacks import Callbacks
 from core.sql.database import Database
 from imaged.settings import Settings
-from volume.port import Volumes
+from volume.contract import Volumes
 
 STORE = "ringstack"  # the one store there is, as the API names stores
 

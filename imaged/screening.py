@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from imaged.formats.detect import detect
 from imaged.formats.finding import READ_BYTES_MAX, Finding
-from volume.port import Disk
+from volume.contract import Disk
 
 LOOK_COUNT_MAX = 64
 

@@ -21,10 +21,10 @@ from sim.block_work import STEPS, Workload, perform
 from sim.block_world import CrashObjects, Point, World
 from sim.env import SimEnv
 from sim.loop import SimLoop
+from volume.context import site_of
+from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
-from volume.library import StoreVolumes
-from volume.port import BLOCK_BYTES
-from volume.site import site_of
+from volume.manager import StoreVolumes
 from volume.tuning import Tuning
 
 MUTANTS = ("early-flush", "early-removal", "no-end", "no-pins")

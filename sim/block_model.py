@@ -12,7 +12,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from volume.port import BLOCK_BYTES
+from volume.contract import BLOCK_BYTES
 
 Content = NDArray[np.uint64]
 WORDS = BLOCK_BYTES // 8

@@ -13,12 +13,12 @@ from typing import NamedTuple
 from sim.block_crash import in_virtual_time
 from sim.block_world import CrashObjects
 from sim.env import SimEnv
+from volume.context import site_of
+from volume.contract import BLOCK_BYTES
 from volume.entry import decode_footer, footer_bytes
 from volume.keys import MemoryKeys
-from volume.library import StoreVolumes
+from volume.manager import StoreVolumes
 from volume.objects import Piece
-from volume.port import BLOCK_BYTES
-from volume.site import site_of
 from volume.tuning import STANDARD, Tuning
 
 TAIL_BYTES = 64 * 1024

@@ -20,9 +20,9 @@ from sim.block_model import (
     block_data,
     content_of,
 )
+from volume.contract import BLOCK_BYTES, Disk, Fenced
 from volume.disk import LogDisk
-from volume.library import StoreVolumes
-from volume.port import BLOCK_BYTES, Disk, Fenced
+from volume.manager import StoreVolumes
 
 BLOCKS = 48
 VOLUMES_MAX = 5

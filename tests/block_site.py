@@ -38,8 +38,8 @@ from imaged.image_api import ImageAPI
 from tests.databases import opened
 from tests.ending import end_all
 from tests.identity_site import MovableEnv, Reply, reply_of
+from volume.contract import BLOCK_STORAGE, IMAGES
 from volume.memory import MemoryVolumes
-from volume.port import BLOCK_STORAGE, IMAGES
 
 ROLES = {
     "admin": ("admin", "manager", "member", "reader"),

@@ -43,8 +43,8 @@ from tests.databases import opened
 from tests.ending import end_all
 from tests.identity_site import MovableEnv
 from tests.operate_site import OperateSite
+from volume.contract import BLOCK_STORAGE
 from volume.memory import MemoryVolumes
-from volume.port import BLOCK_STORAGE
 
 PASSWORD = "admin-secret"
 SECRETS = Secrets(

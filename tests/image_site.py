@@ -30,8 +30,8 @@ from imaged.settings import FILE
 from tests.databases import opened
 from tests.ending import end_all
 from tests.identity_site import MovableEnv, Reply
+from volume.contract import Volumes
 from volume.memory import MemoryVolumes
-from volume.port import Volumes
 
 ROLES = {
     "admin": ("admin", "manager", "member", "reader"),

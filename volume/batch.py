@@ -11,9 +11,9 @@ from itertools import pairwise
 
 import numpy as np
 
+from volume.block_address import DATA_BLOCKS_MAX, HOLE
+from volume.contract import BLOCK_BYTES
 from volume.entry import DATA, RUNS_MAX, Entry, Written
-from volume.place import DATA_BLOCKS_MAX, HOLE
-from volume.port import BLOCK_BYTES
 
 ZERO_RUNS_MAX = RUNS_MAX - DATA_BLOCKS_MAX
 COUNT_MAX = (1 << 32) - 1

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from volume.checkpoint import Place, Root, encode_delta, encode_root, pack_places
+from volume.context import Site
 from volume.entry import Entry, encode_footer
-from volume.progress import Progress
+from volume.log_state import Progress
 from volume.recovery import Recovered
-from volume.site import Site
 from volume.state import Checkpoint, Part
 
 MAP_PREFIX = "map/"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 
-from volume.port import BLOCK_BYTES
+from volume.contract import BLOCK_BYTES
 
 KEY_BYTES = 64  # two AES-256 keys
 

@@ -1,4 +1,4 @@
-"""Disks: an attachment that writes, and a view that only reads (implement `volume.port.Disk`)."""
+"""Disks: an attachment that writes, and a view that only reads (implement `volume.contract.Disk`)."""
 
 from __future__ import annotations
 
@@ -6,19 +6,19 @@ import asyncio
 from collections.abc import Awaitable, Callable
 
 from core.errors import Conflict, Corrupt, NotFound, Refused
+from volume.block_address import NEVER
 from volume.branch import Row
 from volume.cipher import BlockCipher
+from volume.context import Site
+from volume.contract import BLOCK_BYTES, Extent, Fenced, Journal, Taken, Told
 from volume.entry import Entry
 from volume.log import Log
+from volume.maintenance import Upkeep
 from volume.naming import check_range, check_size
-from volume.place import NEVER
-from volume.port import BLOCK_BYTES, Extent, Fenced, Journal, Taken, Told
+from volume.read_view import Window
 from volume.reader import Reader
 from volume.recovery import Recovered
-from volume.site import Site
 from volume.state import State, grown
-from volume.upkeep import Upkeep
-from volume.window import Window
 from volume.writer import Writer
 
 CONFIRMED_S = 0.25  # how long a reader believes that the volume is still ours

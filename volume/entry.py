@@ -15,8 +15,8 @@ from typing import NamedTuple
 import xxhash
 
 from core.errors import Corrupt
-from volume.place import DATA_BLOCKS_MAX, HOLE
-from volume.port import BLOCK_BYTES, SIZE_MAX
+from volume.block_address import DATA_BLOCKS_MAX, HOLE
+from volume.contract import BLOCK_BYTES, SIZE_MAX
 
 DATA, MOVE, END = 1, 2, 3
 MAGIC = b"RSVE"

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 
 import numpy as np
 
+from volume.block_address import NEVER, OFFSET_BITS, Places, Run, data_mask, holds_data, runs_of
 from volume.leaf import Displaced, Leaf, count_objects
-from volume.place import NEVER, OFFSET_BITS, Places, Run, data_mask, holds_data, runs_of
 
 LEAF_BLOCKS = 16_384  # 64 MiB
 LEAVES_COUNTED = 512  # at once

@@ -12,7 +12,7 @@ import struct
 import numpy as np
 
 from core.errors import Corrupt
-from volume.place import HOLE, NEVER, OFFSET_BITS, Places, data_mask, holds_data
+from volume.block_address import HOLE, NEVER, OFFSET_BITS, Places, data_mask, holds_data
 
 _HEAD = struct.Struct("<IBxxxQ")  # granule, bytes of a number, base
 NARROW_SPAN = 1 << (32 - OFFSET_BITS)  # objects that a narrow leaf can tell apart

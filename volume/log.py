@@ -26,9 +26,9 @@ from core.errors import (
 )
 from core.limits import INLINE_BYTES_MAX
 from volume.branch import Row, entry_name
+from volume.contract import Fenced, Told
 from volume.entry import END, Entry
 from volume.objects import DATA_MARK, Objects
-from volume.port import Fenced, Told
 from volume.recovery import Recovery
 
 log = logging.getLogger("ringstack.volume")

@@ -1,4 +1,4 @@
-"""The executable specification of `volume.port.Volumes`: blocks in dictionaries, no faults, no crashes.
+"""The executable specification of `volume.contract.Volumes`: blocks in dictionaries, no faults, no crashes.
 
 Promises: the same answers as the library on the store, at once. It is the model of the contract suite and
 the volumes under the tests of services. Nothing survives the process.
@@ -10,8 +10,7 @@ from collections.abc import AsyncIterator, Callable
 from typing import NamedTuple
 
 from core.errors import Conflict, NotFound, Refused
-from volume.naming import check_id, check_range, check_size
-from volume.port import (
+from volume.contract import (
     BLOCK_BYTES,
     Extent,
     Fenced,
@@ -22,6 +21,7 @@ from volume.port import (
     Told,
     VolumeInfo,
 )
+from volume.naming import check_id, check_range, check_size
 
 ZEROS = bytes(BLOCK_BYTES)
 

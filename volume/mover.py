@@ -10,14 +10,14 @@ from typing import NamedTuple
 
 from core.env import Env
 from core.errors import NotFound
+from volume.block_address import Run
 from volume.branch import BranchTable
+from volume.context import Site
+from volume.contract import BLOCK_BYTES
 from volume.entry import MOVE, Entry, Written, encode_footer
-from volume.place import Run
-from volume.port import BLOCK_BYTES
-from volume.progress import Progress, still_there
+from volume.log_state import Progress, still_there
 from volume.reader import Reader
 from volume.recovery import Told
-from volume.site import Site
 
 AT_ONCE = 16
 NEAR_AT_ONCE = 4  # entries in memory, between which somebody else has his turn

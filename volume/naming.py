@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 
 from core.errors import Refused
-from volume.port import SIZE_MAX
+from volume.contract import SIZE_MAX
 
 ID = re.compile(r"[A-Za-z0-9_-]{1,64}\Z")
 

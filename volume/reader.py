@@ -16,9 +16,9 @@ from core.env import Buffer
 from core.errors import NotFound
 from store.contract import Near
 from volume.branch import BranchTable, Row, entry_name
+from volume.contract import BLOCK_BYTES
 from volume.entry import Entry
 from volume.objects import DATA_MARK, Objects, Piece
-from volume.port import BLOCK_BYTES
 
 CHUNK_BYTES = 64 * 1024
 DIRECT_BYTES = 512 * 1024  # a run of this length does not go through the cache, unless it is there

@@ -16,9 +16,9 @@ from volume.checkpoint import TRAILER_BYTES, Place, Root, decode_delta, decode_r
 from volume.entry import END, Entry, decode_footer, footer_bytes
 from volume.extent_map import ExtentMap
 from volume.leaf import Leaf
-from volume.ledger import Ledger
+from volume.log_state import Progress
 from volume.objects import Objects, Piece
-from volume.progress import Progress
+from volume.space_accounting import Ledger
 from volume.state import Checkpoint, Part, State
 from volume.tuning import Tuning
 

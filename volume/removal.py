@@ -11,11 +11,11 @@ import contextlib
 from functools import partial
 
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
-from volume.end import find_end
-from volume.port import Overtaken
-from volume.site import Site
+from volume.context import Site
+from volume.contract import Overtaken
+from volume.log_tail import find_end
 from volume.state import CLONE, SNAPSHOT, Pin, State, changed, needs_parent, without_pin
-from volume.states import STATE
+from volume.state_store import STATE
 from volume.takeover import close_branch
 from volume.unpin import unpin
 

@@ -13,8 +13,8 @@ import msgspec
 
 from core.errors import Conflict, Corrupt, NotFound
 from volume.branch import Row
-from volume.ledger import Held
-from volume.port import Overtaken, SnapshotInfo, VolumeInfo
+from volume.contract import Overtaken, SnapshotInfo, VolumeInfo
+from volume.space_accounting import Held
 
 SNAPSHOT, CLONE, VIEW = "snapshot", "clone", "view"
 VERSION = 1

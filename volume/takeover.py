@@ -14,12 +14,12 @@ from typing import NamedTuple
 
 from core.errors import NotFound, PreconditionFailed, UnknownOutcome
 from volume.branch import Row, entry_name
-from volume.end import LogEnd
+from volume.context import Site
+from volume.contract import Overtaken
 from volume.entry import END, Entry, encode_footer
-from volume.port import Overtaken
-from volume.site import Site
+from volume.log_tail import LogEnd
 from volume.state import changed
-from volume.states import Known
+from volume.state_store import Known
 
 END_MARK = "end"
 BRANCH_ID_BYTES = 8

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
+from volume.block_address import DATA_BLOCKS_MAX
 from volume.extent_map import LEAF_BLOCKS
-from volume.place import DATA_BLOCKS_MAX
 
 MIB = 1 << 20
 

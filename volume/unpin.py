@@ -12,9 +12,9 @@ import logging
 from core.errors import NotFound, PreconditionFailed, RingstackError, UnknownOutcome
 from store.concurrent import each
 from volume.branch import entry_name
-from volume.ledger import Held
-from volume.port import BLOCK_BYTES
-from volume.site import Site
+from volume.context import Site
+from volume.contract import BLOCK_BYTES
+from volume.space_accounting import Held
 from volume.state import Pin, changed, held, without_pin
 
 log = logging.getLogger("ringstack.volume")

@@ -15,14 +15,14 @@ from functools import partial
 from core.env import Env
 from core.errors import RingstackError
 from volume.batch import ZERO_STRETCH, Batch, cut_zeros, overlay, touches
+from volume.block_address import NEVER
 from volume.branch import Row, entry_name
 from volume.cipher import BlockCipher
+from volume.context import Site
+from volume.contract import BLOCK_BYTES, Journal, Mark, Taken, Told
 from volume.entry import Entry, encode_footer
 from volume.log import Log, Ticket
-from volume.place import NEVER
-from volume.port import BLOCK_BYTES, Journal, Mark, Taken, Told
-from volume.site import Site
-from volume.window import LARGE_BLOCKS, Window
+from volume.read_view import LARGE_BLOCKS, Window
 
 LONE_WRITES = 4  # flushed one by one; the next one is expected to be
 

@@ -17,7 +17,7 @@ from blockd.service import Service as BlockService
 from computed.service import DOWN_AFTER_US
 from core.errors import RingstackError
 from core.sql.database import Connection
-from volume.port import VolumeInfo
+from volume.contract import VolumeInfo
 
 AT_ONCE = 500  # rows, then others have their turn
 ASKED_AT_ONCE = 8

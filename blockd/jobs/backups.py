@@ -25,7 +25,7 @@ from core.jobs.attempt import confirm
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from volume.port import Disk
+from volume.contract import Disk
 
 
 async def _pin(service: Service, row: Row, volume: Row) -> tuple[str, str]:

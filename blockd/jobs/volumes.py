@@ -23,7 +23,7 @@ from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
 from core.sql.rows import Row
-from volume.port import IMAGES
+from volume.contract import IMAGES
 
 MAKING: Mapping[str, queue.OnFailure | None] = {
     **dict.fromkeys((queue.CREATE, queue.COPY, "volume.refuse", "volume.extend", "volume.reimage")),

@@ -20,7 +20,7 @@ from blockd.nbd.negotiation import ALLOCATION, DIFFERENCE, Agreed
 from blockd.nbd.wire import Command, Error, Flag, Replies, Request, StatusRun
 from core.errors import Corrupt, Full, Refused, RingstackError
 from core.runtime.malloc_tuning import unfilled
-from volume.port import Extent, Fenced, Taken
+from volume.contract import Extent, Fenced, Taken
 
 log = logging.getLogger("ringstack.nbd")
 

@@ -3,7 +3,7 @@
 Each attempt has a number, and the job's row says which one holds it. Every write transaction of a task that works on a job asks
 first whether it is still its own, without being told to (`core.sql.database.GUARD`). Whoever was frozen, or could not renew its lease, is
 stopped there, wherever in its work it was. What it overwrites or destroys outside SQL comes after `confirm`, and names what it had seen
-before that and a later attempt has changed: a volume's writer (`volume.port`). What it makes has a name that no other attempt uses.
+before that and a later attempt has changed: a volume's writer (`volume.contract`). What it makes has a name that no other attempt uses.
 """
 
 from __future__ import annotations

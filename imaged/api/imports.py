@@ -26,7 +26,7 @@ from imaged.images import Seen
 from imaged.importing import COPY, DIRECT, METHODS, WEB
 from imaged.library import STORE, Library
 from imaged.locations import Location
-from volume.port import BLOCK_STORAGE
+from volume.contract import BLOCK_STORAGE
 
 HEX = re.compile(r"[0-9a-f]{128}")
 WAIT = {DIRECT: states.UPLOADING, WEB: states.QUEUED, COPY: states.ACTIVE}

@@ -13,7 +13,7 @@ from apid.check.rules import RULES
 from sim.plane import rules
 from sim.plane.ledger import MARK_BLOCK, Ledger
 from sim.plane.site import Site
-from volume.port import Fenced
+from volume.contract import Fenced
 
 SEEN = {
     **facts.SEEN,

@@ -14,8 +14,8 @@ from blockd.port import ExportInfo, ExportRow, Limits
 from computed.outside import ConsoleLine
 from core.errors import NotFound, Unavailable
 from sim.plane.world import World
+from volume.contract import Disk
 from volume.memory import MemoryVolumes
-from volume.port import Disk
 
 
 class Unreliable:

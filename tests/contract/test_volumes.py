@@ -14,10 +14,10 @@ from core.errors import Conflict, NotFound, Refused
 from core.real import RealEnv
 from tests.local_cluster import POLICIES, LocalCluster
 from tests.model.memory_store import MemoryStore
+from volume.contract import BLOCK_BYTES, SIZE_MAX, Disk, Extent, Fenced, Overtaken, Volumes
 from volume.keys import MemoryKeys
-from volume.library import volumes_on
+from volume.manager import volumes_on
 from volume.memory import MemoryVolumes
-from volume.port import BLOCK_BYTES, SIZE_MAX, Disk, Extent, Fenced, Overtaken, Volumes
 from volume.tuning import STANDARD, Tuning
 
 Work = Callable[[Volumes], Awaitable[Any]]

@@ -13,7 +13,7 @@ from dashboard.servers import DETACH_S, detaching
 from dashboard.visit import Visit
 from dashboard.volumes import past_of
 from tests.console_site import ConsoleSite, Person
-from volume.port import BLOCK_BYTES, BLOCK_STORAGE
+from volume.contract import BLOCK_BYTES, BLOCK_STORAGE
 
 API_CALLS_MAX = 6
 

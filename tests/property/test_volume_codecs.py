@@ -9,6 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from core.errors import Corrupt
+from volume.block_address import DATA_BLOCKS_MAX, HOLE
 from volume.branch import Row
 from volume.checkpoint import (
     Place,
@@ -21,8 +22,7 @@ from volume.checkpoint import (
 )
 from volume.entry import DATA, END, MOVE, Entry, Written, decode_footer, encode_footer
 from volume.leaf import Leaf
-from volume.ledger import Ledger
-from volume.place import DATA_BLOCKS_MAX, HOLE
+from volume.space_accounting import Ledger
 from volume.state import Checkpoint, Origin, Part, Pin, State, decode_state, encode_state
 
 branches = st.text("0123456789abcdef", min_size=16, max_size=16)

@@ -10,14 +10,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from volume.batch import ZERO_STRETCH, Batch, cut_zeros, overlay
+from volume.block_address import HOLE, NEVER, holds_data, place_of
 from volume.branch import BranchTable, Row
+from volume.contract import BLOCK_BYTES
 from volume.entry import DATA, MOVE, Entry, Written
 from volume.extent_map import ExtentMap
 from volume.leaf import Leaf
-from volume.ledger import Held, Ledger
-from volume.place import HOLE, NEVER, holds_data, place_of
-from volume.port import BLOCK_BYTES
-from volume.progress import Progress
+from volume.log_state import Progress
+from volume.space_accounting import Held, Ledger
 
 LEAF = 16
 BLOCKS = 70

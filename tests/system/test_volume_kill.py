@@ -23,9 +23,9 @@ from store.cluster_store import ClusterStore
 from store.connect import connect
 from tests.running_cloud import RunningCloud, kill
 from tests.system.volume_writer import BLOCKS, plan
+from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
-from volume.library import StoreVolumes, volumes_on
-from volume.port import BLOCK_BYTES
+from volume.manager import StoreVolumes, volumes_on
 
 pytestmark = pytest.mark.slow
 ROUNDS = 4

@@ -16,9 +16,9 @@ from core.real import RealEnv
 from sim.block_model import block_data
 from store.cluster_store import ClusterStore
 from store.connect import connect
+from volume.contract import BLOCK_BYTES, Fenced
 from volume.keys import MemoryKeys
-from volume.library import volumes_on
-from volume.port import BLOCK_BYTES, Fenced
+from volume.manager import volumes_on
 
 BLOCKS = 2048
 WRITES_MAX = 20_000

@@ -47,12 +47,12 @@ VALUES = {
     "proxy.swift.errors.status_line",
     "proxy.swift.errors.status_of",
     "proxy.swift.report.Report",
-    "volume.port.BLOCK_BYTES",
-    "volume.port.Extent",
-    "volume.port.Overtaken",
-    "volume.port.SIZE_MAX",
-    "volume.port.SnapshotInfo",
-    "volume.port.VolumeInfo",
+    "volume.contract.BLOCK_BYTES",
+    "volume.contract.Extent",
+    "volume.contract.Overtaken",
+    "volume.contract.SIZE_MAX",
+    "volume.contract.SnapshotInfo",
+    "volume.contract.VolumeInfo",
 }
 
 # modules of such alone, beside the protocols of what acts

@@ -20,7 +20,7 @@ from core.rpc.service_server import CALLER
 from core.sql import rows
 from core.sql.database import Connection
 from tests.compute_site import IMAGE, ComputeSite
-from volume.port import BLOCK_STORAGE, IMAGES
+from volume.contract import BLOCK_STORAGE, IMAGES
 
 GIB = 1 << 30
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from volume.contract import Taken, Told
 from volume.memory import MemoryDisk
-from volume.port import Taken, Told
 
 
 class AloneDisk(MemoryDisk):

@@ -15,10 +15,10 @@ from core.errors import NotFound, Unavailable
 from core.sql import rows
 from sim.block_world import CrashObjects
 from tests.block_site import BlockSite
+from volume.context import site_of
+from volume.contract import BLOCK_STORAGE
 from volume.keys import MemoryKeys
-from volume.library import StoreVolumes
-from volume.port import BLOCK_STORAGE
-from volume.site import site_of
+from volume.manager import StoreVolumes
 from volume.tuning import STANDARD
 
 SERVER = "aaaaaaaa-0000-4000-8000-000000000001"

@@ -19,8 +19,8 @@ from blockd.nbd.wire import Chunk, Command, Error, Flag, Option, Reply
 from blockd.port import Limits
 from tests.unit.blockd.alone_disk import AloneDisk
 from tests.unit.blockd.nbd_client import NbdClient, queries, text
+from volume.contract import Disk
 from volume.memory import MemoryVolumes
-from volume.port import Disk
 
 SIZE = 8 << 20
 

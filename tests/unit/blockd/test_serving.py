@@ -12,7 +12,7 @@ from blockd.volume_api import VolumeAPI
 from tests.block_site import BlockSite
 from tests.unit.blockd.test_attachments import attach, status
 from tests.unit.blockd.test_snapshots import group_of
-from volume.port import Fenced
+from volume.contract import Fenced
 
 
 def used_on(site: BlockSite, volume: str, host: str) -> dict:

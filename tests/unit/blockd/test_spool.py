@@ -19,9 +19,9 @@ from core.errors import Unavailable
 from core.real import boot_id
 from tests.unit.blockd.alone_disk import AloneDisk
 from tests.unit.volume.test_trouble import Moody, on_moody
-from volume.library import StoreVolumes
+from volume.contract import BLOCK_BYTES, Taken, Told
+from volume.manager import StoreVolumes
 from volume.memory import MemoryDisk, MemoryVolumes
-from volume.port import BLOCK_BYTES, Taken, Told
 
 SIZE = 1 << 20
 

@@ -25,11 +25,11 @@ from core.errors import Full, RingstackError, Unavailable
 from sim.block_crash import SMALL, in_virtual_time
 from sim.block_world import CrashObjects, Point, World
 from sim.env import SimEnv
+from volume.context import site_of
+from volume.contract import Attachment, Taken
 from volume.keys import MemoryKeys
-from volume.library import StoreVolumes
+from volume.manager import StoreVolumes
 from volume.objects import Piece
-from volume.port import Attachment, Taken
-from volume.site import site_of
 
 SECTOR = 512
 SECTORS = 8 * 12 + 3  # the last block is not whole

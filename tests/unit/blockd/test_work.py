@@ -15,7 +15,7 @@ from blockd.app import worker_of
 from core.errors import NotFound
 from core.sql import rows
 from tests.block_site import BlockSite
-from volume.port import Disk
+from volume.contract import Disk
 
 
 def test_another_process_finishes_what_one_began(site: BlockSite) -> None:

@@ -8,11 +8,11 @@ from typing import Any
 
 from store.record import Draft, ListQuery
 from tests.unit.proxy_store.cloud import A, Cloud, on_cloud, where
+from volume.context import site_of
+from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
-from volume.library import StoreVolumes
+from volume.manager import StoreVolumes
 from volume.objects import StoreObjects
-from volume.port import BLOCK_BYTES
-from volume.site import site_of
 from volume.tuning import STANDARD
 
 MOST_S = 0.3

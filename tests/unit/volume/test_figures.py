@@ -12,12 +12,12 @@ from core.real import RealEnv
 from sim.block_space import amplification
 from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
+from volume.block_address import place_of
+from volume.contract import BLOCK_BYTES
 from volume.extent_map import ExtentMap
 from volume.keys import MemoryKeys
-from volume.library import volumes_on
+from volume.manager import volumes_on
 from volume.objects import ACCOUNT
-from volume.place import place_of
-from volume.port import BLOCK_BYTES
 from volume.state import encode_state
 from volume.tuning import STANDARD
 

@@ -13,10 +13,10 @@ from core.errors import NotFound
 from sim.block_crash import SMALL, in_virtual_time
 from sim.block_world import CrashObjects
 from sim.env import SimEnv
+from volume.context import site_of
+from volume.contract import BLOCK_BYTES, Fenced, Overtaken
 from volume.keys import MemoryKeys
-from volume.library import StoreVolumes
-from volume.port import BLOCK_BYTES, Fenced, Overtaken
-from volume.site import site_of
+from volume.manager import StoreVolumes
 
 B = BLOCK_BYTES
 Late = Callable[[StoreVolumes, str], Awaitable[Any]]

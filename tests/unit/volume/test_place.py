@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from volume.place import GAP_BLOCKS, HOLE, groups_of, place_of, run_count, runs_of
+from volume.block_address import GAP_BLOCKS, HOLE, groups_of, place_of, run_count, runs_of
 
 
 def test_neighbours_in_an_object_are_read_as_one() -> None:

@@ -21,10 +21,10 @@ from tests.model.memory_store import MemoryStore
 from tests.unit.proxy_repair.test_repair import repair
 from tests.virtual import World, run
 from volume import removal
+from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys
-from volume.library import StoreVolumes, volumes_on
+from volume.manager import StoreVolumes, volumes_on
 from volume.objects import ACCOUNT
-from volume.port import BLOCK_BYTES
 from volume.state import State, changed
 
 B = BLOCK_BYTES

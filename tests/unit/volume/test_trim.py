@@ -11,10 +11,10 @@ from store.record import ListQuery
 from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
 from tests.virtual import World, run
+from volume.contract import Disk
 from volume.keys import MemoryKeys
-from volume.library import StoreVolumes, volumes_on
+from volume.manager import StoreVolumes, volumes_on
 from volume.objects import ACCOUNT
-from volume.port import Disk
 from volume.tuning import MIB, STANDARD
 
 IDLE_S = 10

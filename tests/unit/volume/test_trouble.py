@@ -14,14 +14,14 @@ from core.errors import Bug, Corrupt, Full, Unavailable, UnknownOutcome
 from sim.block_crash import SMALL, in_virtual_time
 from sim.block_world import CrashObjects
 from sim.env import SimEnv
+from volume.context import site_of
+from volume.contract import BLOCK_BYTES, Fenced, Taken
 from volume.disk import LogDisk
 from volume.keys import MemoryKeys
-from volume.library import StoreVolumes
 from volume.log import MOMENT_S
+from volume.manager import StoreVolumes
 from volume.objects import Piece
-from volume.port import BLOCK_BYTES, Fenced, Taken
 from volume.removal import UNFINISHED_S
-from volume.site import site_of
 from volume.state import decode_state
 from volume.writer import LONE_WRITES
 

@@ -8,7 +8,7 @@ from core.env import Env
 from volume.keys import KeyStore
 from volume.objects import Objects
 from volume.recovery import Recovery
-from volume.states import States
+from volume.state_store import States
 from volume.tuning import Tuning
 
 

@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from core.errors import NotFound
 from volume.checkpointer import Checkpointer
+from volume.context import Site
 from volume.disk import LogDisk
-from volume.end import LogEnd
-from volume.progress import Progress
+from volume.log_state import Progress
+from volume.log_tail import LogEnd
 from volume.recovery import Recovered
-from volume.site import Site
 from volume.state import Checkpoint, Revert, State, changed, parts_of
-from volume.states import Known
+from volume.state_store import Known
 from volume.takeover import close_branch
 
 

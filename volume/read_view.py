@@ -14,9 +14,7 @@ import numpy as np
 
 from core.env import Buffer
 from core.errors import Corrupt, NotFound, RingstackError
-from volume.branch import BranchTable
-from volume.cipher import BlockCipher
-from volume.place import (
+from volume.block_address import (
     HOLE,
     OFFSET_BITS,
     Group,
@@ -27,8 +25,10 @@ from volume.place import (
     run_count,
     runs_of,
 )
-from volume.port import BLOCK_BYTES
-from volume.progress import Progress
+from volume.branch import BranchTable
+from volume.cipher import BlockCipher
+from volume.contract import BLOCK_BYTES
+from volume.log_state import Progress
 from volume.reader import CHUNK_BYTES, DIRECT_BYTES, Part, Reader
 
 STREAMS_MAX = 8

@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 from core.errors import Conflict, UnknownOutcome
-from volume.end import LogEnd, find_end
-from volume.site import Site
+from volume.context import Site
+from volume.log_tail import LogEnd, find_end
 from volume.state import SNAPSHOT, Pin, State, changed, with_pin, without_pin
 
 TRIES = 40

@@ -11,9 +11,9 @@ from typing import NamedTuple
 
 from core.errors import Corrupt, NotFound
 from volume.branch import BranchTable, Row, entry_name
+from volume.context import Site
 from volume.entry import END
 from volume.recovery import NO_CONTAINER
-from volume.site import Site
 from volume.state import State
 
 

@@ -1,4 +1,4 @@
-"""All volumes of a cluster, on its object store (implements `volume.port.Volumes`).
+"""All volumes of a cluster, on its object store (implements `volume.contract.Volumes`).
 
 Each verb reads top to bottom: what is known, what follows from it, one swap of the state. Whoever loses the swap begins
 again. Nothing here holds a lock, so any number of processes may use the same volumes.
@@ -18,17 +18,17 @@ from store.contract import Store
 from volume import removal
 from volume.branch import BranchTable, Row
 from volume.cipher import BlockCipher
-from volume.cut import Member, cut
-from volume.difference import differences
+from volume.context import Site, site_of
+from volume.contract import Extent, Overtaken, SnapshotInfo, VolumeInfo
+from volume.diff import differences
 from volume.disk import UNNOTICED_S, LogDisk, ViewDisk, window_of
-from volume.end import LogEnd, find_end
+from volume.group_snapshot import Member, cut
 from volume.keys import KeyStore, StoreKeys
+from volume.log_tail import LogEnd, find_end
 from volume.naming import ID, check_id, check_size
 from volume.objects import StoreObjects
-from volume.port import Extent, Overtaken, SnapshotInfo, VolumeInfo
 from volume.recovery import Recovered
-from volume.rewind import flatten, revert
-from volume.site import Site, site_of
+from volume.revert_flatten import flatten, revert
 from volume.state import (
     CLONE,
     SNAPSHOT,
@@ -43,7 +43,7 @@ from volume.state import (
     with_pin,
     without_pin,
 )
-from volume.states import Known
+from volume.state_store import Known
 from volume.takeover import Closed, close_branch, new_branch
 from volume.tuning import STANDARD, Tuning
 from volume.unpin import unpin

@@ -15,18 +15,18 @@ from msgspec.structs import replace
 
 from core.errors import NotFound, RingstackError
 from core.jump_safe_clock import PatientClock
+from volume.block_address import HOLE
 from volume.branch import Row, branch_prefix, entry_name
 from volume.checkpointer import MAP_PREFIX, Checkpointer
+from volume.context import Site
+from volume.contract import BLOCK_BYTES, Fenced
 from volume.entry import MOVE, Entry
 from volume.log import Log
 from volume.mover import Mover
 from volume.objects import DISCARDED_MAX
-from volume.place import HOLE
-from volume.port import BLOCK_BYTES, Fenced
 from volume.reader import Reader
 from volume.recovery import Recovered
 from volume.removal import clones_of
-from volume.site import Site
 from volume.state import (
     Checkpoint,
     Part,

@@ -6,14 +6,14 @@ from collections.abc import AsyncIterator
 
 import numpy as np
 
+from volume.block_address import Places, Run, holds_data, runs_of
+from volume.context import Site
+from volume.contract import BLOCK_BYTES, Extent
 from volume.entry import Entry
 from volume.extent_map import ExtentMap
+from volume.log_state import spans
 from volume.mover import origins
-from volume.place import Places, Run, holds_data, runs_of
-from volume.port import BLOCK_BYTES, Extent
-from volume.progress import spans
 from volume.recovery import Recovered
-from volume.site import Site
 
 ENTRIES_KEPT = 256
 

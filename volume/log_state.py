@@ -6,10 +6,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
+from volume.block_address import HOLE, Places, place_of, runs_of
 from volume.entry import END, MOVE, Entry, Written
 from volume.extent_map import ExtentMap
-from volume.ledger import Ledger
-from volume.place import HOLE, Places, place_of, runs_of
+from volume.space_accounting import Ledger
 
 
 class Progress:
