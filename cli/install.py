@@ -154,7 +154,7 @@ def install(
         store.write(build(draft, None).epoch)
         store.write_draft(draft)
     if cluster_listen is not None:
-        from noded.keeper import found
+        from noded.primary import found
 
         found(installation, config)
     installation.write(config, new_secrets())

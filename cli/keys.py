@@ -42,7 +42,7 @@ def rotate(data: Path, *, keep: int) -> None:
 def require_keeper_of_keys(installation: Installation) -> None:
     """Keys of a cloud are rotated on one node, and reach the others by themselves. Raises Refused on those."""
     if installation.config().cluster_listen is not None:
-        from noded.keeper import require_keeper  # much to load, for a rare day
+        from noded.primary import require_keeper  # much to load, for a rare day
 
         require_keeper(installation)
 

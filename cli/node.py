@@ -38,7 +38,7 @@ from core.rpc.link import Link
 from core.rpc.membership import Member, Roster, check_member
 from core.rpc.mtls import ROSTER, Trust
 from noded import wire
-from noded.spread import ask
+from noded.gossip import ask
 from ring.store import RingStore
 
 ANSWER_S = 3.0
@@ -64,12 +64,12 @@ def node() -> None:
 )
 def token(data: Path, *, as_json: bool, valid_minutes: int) -> None:
     """A token that lets one machine join, once."""
-    from noded import keeper
+    from noded import primary
 
     installation = Installation(data)
-    roster = keeper.roster_of(installation)
+    roster = primary.roster_of(installation)
     if installation.config().node == roster.keeper:
-        text = keeper.make_token(installation, RealEnv().wall_us(), valid_minutes * 60)
+        text = primary.make_token(installation, RealEnv().wall_us(), valid_minutes * 60)
     else:
         text = asyncio.run(token_of_keeper(installation, roster, valid_minutes * 60))
     address = keeper_address(roster)
@@ -201,13 +201,13 @@ def become_member(
     installation: Installation, config: Config, address: str, token_text: str, paths: list[Path]
 ) -> None:
     """Join with a token and write this node's data directory. Raises Refused, Conflict, Unavailable."""
-    from noded import authority, guest
-    from noded.token import decode_token
+    from noded import certificate_authority, join_client
+    from noded.join_token import decode_token
 
     fingerprint, secret = decode_token(token_text)
     make_directory(installation.data)
     installation.data.chmod(0o700)
-    public = authority.make_key(installation.identity)
+    public = certificate_authority.make_key(installation.identity)
     assert config.cluster_listen is not None
     application = wire.Application(
         secret,
@@ -220,8 +220,8 @@ def become_member(
     )
 
     async def ask_to_join() -> tuple[bytes, wire.Welcome]:
-        pem = await guest.fetch_authority(address, fingerprint, wait_s=STARTING_S)
-        return pem, await guest.join(address, pem, application)
+        pem = await join_client.fetch_authority(address, fingerprint, wait_s=STARTING_S)
+        return pem, await join_client.join(address, pem, application)
 
     pem, welcome = asyncio.run(ask_to_join())
     store_welcome(installation, config, pem, welcome)
@@ -231,7 +231,7 @@ def store_welcome(
     installation: Installation, config: Config, pem: bytes, welcome: wire.Welcome
 ) -> None:
     """Write what the keeper has handed over; the settings last. Raises Corrupt, Refused."""
-    from noded import authority
+    from noded import certificate_authority as authority
     from ring.file import decode_epoch
 
     if welcome.data_format != DATA_FORMAT:
@@ -276,7 +276,7 @@ def out_of_reach(url: str, config: Config) -> bool:
 @json_option
 def list_(data: Path, *, as_json: bool) -> None:
     """Every node: its place, its devices, and how it is."""
-    from noded.keeper import roster_of
+    from noded.primary import roster_of
 
     installation = Installation(data)
     roster = roster_of(installation)
@@ -300,7 +300,7 @@ def list_(data: Path, *, as_json: bool) -> None:
 @json_option
 def repair(data: Path, *, as_json: bool) -> None:
     """Have every node compare its devices with the others now, and repair what differs."""
-    from noded.keeper import roster_of
+    from noded.primary import roster_of
 
     installation = Installation(data)
     silent = asyncio.run(repair_now(installation, roster_of(installation)))
@@ -334,7 +334,7 @@ async def repair_now(installation: Installation, roster: Roster) -> list[str]:
 
 def answers(installation: Installation, name: str) -> bool:
     """The node daemon of that name can be reached from here."""
-    from noded.keeper import roster_of
+    from noded.primary import roster_of
 
     roster = roster_of(installation)
     members = tuple(one for one in roster.members if one.name == name)
@@ -381,7 +381,7 @@ def check_servers(installation: Installation, name: str, *, lost: bool) -> str:
 def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: bool) -> None:
     """Put the node NAME out of the cluster for good."""
     from cli import rebalance
-    from noded import keeper
+    from noded import primary as keeper
 
     installation = Installation(data)
     if not installation.exists:

@@ -20,7 +20,7 @@ def hand_over(installation: Installation) -> None:
     """Give what root has made in somebody's cloud to that somebody; by anybody but root nothing is done."""
     if os.geteuid() or not installation.exists or not installation.data.stat().st_uid:
         return
-    from noded.keepsake import device_paths  # which takes a while to load
+    from noded.device_cluster_record import device_paths  # which takes a while to load
 
     places = {installation.data}
     with contextlib.suppress(RingstackError):

@@ -17,7 +17,7 @@ from core.rpc.link import Link, split_host
 from core.rpc.membership import Member, check_member
 from core.rpc.mtls import Trust
 from noded import wire
-from noded.spread import ask, take_roster
+from noded.gossip import ask, take_roster
 from ring.device import Device
 from ring.epoch import Epoch
 from ring.file import decode_epoch
@@ -30,7 +30,7 @@ UNDER_WAY = "readdressing"  # in the data directory, until ring and list of node
 
 def open_to_others(installation: Installation, listen: str, *, plain_links: bool) -> None:
     """Give a cloud an address for others, or another one: a new epoch, in which nothing moves. Raises Conflict, Refused, Unavailable."""
-    from noded.keeper import roster_of
+    from noded.primary import roster_of
 
     old = installation.config()
     if old.cluster_listen is not None and len(roster_of(installation).members) > 1:
@@ -62,13 +62,13 @@ def follow_address(installation: Installation) -> None:
     note = installation.data / UNDER_WAY
     if not note.exists():
         return
-    from noded import keeper
+    from noded import primary
 
     config, store = installation.config(), RingStore(installation.ring)
     with store.locked():
         current = store.current()
         if config.cluster_listen is not None and current is not None:
-            keeper.found(installation, config)
+            primary.found(installation, config)
             addresses = _addresses(installation, config, current)
             store.write_draft(store.draft().readdressed(addresses))
             if any(one.address != addresses[one.id] for one in current.devices):

@@ -15,7 +15,7 @@ from core.real import write_durably
 from core.rpc.membership import Member, check_member
 from core.rpc.mtls import ROSTER
 from core.sql.database import Connection, Database
-from noded import keeper, keepsake
+from noded import device_cluster_record, primary
 from ring.device import Device
 from ring.store import RingStore
 
@@ -24,7 +24,7 @@ def check_rename(installation: Installation, wanted: Config) -> None:
     """Raises Conflict or Refused unless the node can have the name and the zone of these settings."""
     config, store = installation.config(), RingStore(installation.ring)
     check_member(Member(wanted.node, "tls:any:1", wanted.zone, wanted.ring_region))
-    roster = keeper.roster_of(installation) if (installation.identity / ROSTER).exists() else None
+    roster = primary.roster_of(installation) if (installation.identity / ROSTER).exists() else None
     current = store.current()
     others = current is None or any(one.node != config.node for one in current.devices)
     if current is None or others or (roster is not None and len(roster.members) > 1):
@@ -33,9 +33,9 @@ def check_rename(installation: Installation, wanted: Config) -> None:
         )
     if roster is not None and wanted.node in roster.removed:
         raise Conflict("NodeRemoved", f"node {wanted.node} was removed: choose another name")
-    known = keepsake.known_later(installation)
+    known = device_cluster_record.known_later(installation)
     if known is not None and (known.node, known.zone) != (wanted.node, wanted.zone):
-        raise Conflict("OlderCopy", keepsake.older_than(installation, known))
+        raise Conflict("OlderCopy", device_cluster_record.older_than(installation, known))
     if current.joint or store.goal() is not None:
         raise Conflict(
             "RingChanges",
@@ -88,7 +88,7 @@ def follow_name(installation: Installation, database: str = "") -> None:
         if renamed(current.devices) != current.devices:
             store.publish(current.described(renamed(current.devices)))
         if (installation.identity / ROSTER).exists():
-            keeper.take_name(installation, config)
+            primary.take_name(installation, config)
     if name != config.node:
         url = database or config.database
         _in_database(installation, url, lambda db: host_name.rename(db, name, config.node))

@@ -228,7 +228,7 @@ def move(installation: Installation, place: Mapping[str, Any]) -> None:
 
 def moved(installation: Installation, place: Mapping[str, Any]) -> Config:
     """The settings after such a move. Raises Conflict when other nodes know the old address."""
-    from noded.keeper import roster_of
+    from noded.primary import roster_of
 
     config = installation.config()
     wanted = msgspec.structs.replace(config, **place)
@@ -403,7 +403,7 @@ def check_ports_free(listen: str, object_port: int, api_port: int) -> None:
 
 def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes]:
     """Start the supervisor and wait until everything serves. Raises Unavailable with the log's end."""
-    from noded import keepsake
+    from noded import device_cluster_record
 
     installation.upgrade_data_format()
     for directory in (installation.run, installation.logs):
@@ -415,7 +415,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     )
     if is_keeper or not is_member:  # other nodes are given them when they join
         keyring.create(installation.object_keys, RealEnv())
-    keepsake.take_newer(installation)
+    device_cluster_record.take_newer(installation)
     reader, writer = os.pipe()
     log_path = installation.logs / "supervisor.log"
     arguments = ["--data", str(installation.data), "--ready-fd", str(writer)]

@@ -20,11 +20,11 @@ from core.observability.metrics import Metrics
 from core.real import RealEnv
 from core.rpc.mtls import Trust
 from core.runtime import daemon
-from noded import keepsake
+from noded import device_cluster_record
 from noded.conductor import RingFiles, conduct, follow_throttle
+from noded.gossip import Spread
 from noded.scraping import scrape_for_ever
 from noded.server import NodeServer
-from noded.spread import Spread
 from proxy.s3 import storage_class
 from proxy.s3.expiration import Expiration
 from ring.epoch import Epoch
@@ -100,7 +100,7 @@ async def serve(data: Path) -> None:
         )
         tasks.append(asyncio.create_task(spread.run_for_ever()))
         tasks.append(asyncio.create_task(daemon.follow_roster(trust, server.frames)))
-        tasks.append(asyncio.create_task(keepsake.give_for_ever(installation, trust)))
+        tasks.append(asyncio.create_task(device_cluster_record.give_for_ever(installation, trust)))
     daemon.report_ready({"metrics": metrics_port})
     told = asyncio.create_task(daemon.until_told(asyncio.Event()))
     await daemon.while_running(told, tasks)  # without repair nobody would miss what is lost

@@ -21,8 +21,8 @@ from core.rpc.frame import Frame
 from core.rpc.link import LOST, FrameServer, Link, ServerConnection
 from core.rpc.mtls import AUTHORITY, ROSTER, Trust
 from noded import wire
+from noded.gossip import take_roster
 from noded.shared_keys import SharedKeys
-from noded.spread import take_roster
 from ring.file import encode_epoch
 from ring.store import RingStore
 
@@ -205,13 +205,13 @@ class NodeServer:
             refuse(connection, call, error)
 
     def _token(self, call: Frame) -> bytes:
-        from noded import keeper  # loads the library of certificates, which is rarely needed
+        from noded import primary  # loads the library of certificates, which is rarely needed
 
         valid_s = wire.decode(call.body, int)
-        return keeper.make_token(self._installation, self._env.wall_us(), valid_s).encode()
+        return primary.make_token(self._installation, self._env.wall_us(), valid_s).encode()
 
     def _readdress(self, name: str, call: Frame) -> bytes:
-        from noded import keeper
+        from noded import primary as keeper
 
         address = wire.decode(call.body, str)
         readdressed = keeper.readdress(self._installation, name, address)
@@ -223,7 +223,7 @@ class NodeServer:
         return b""
 
     def _join(self, call: Frame) -> bytes:
-        from noded import keeper
+        from noded import primary as keeper
 
         application = wire.decode(call.body, wire.Application)
         welcome = keeper.admit(self._installation, application, self._env.wall_us())

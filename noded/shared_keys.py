@@ -1,7 +1,7 @@
 """Every node has the same keys, by itself: those of tokens, of stored credentials, of encrypted volumes and objects.
 
 They are files of the installation (`core.auth.keyring`), never on a device. The keeper rotates them, and the others take its keys when they ask it for
-rings and lists (`noded.spread`); from nobody else, since a machine that was put out may still be on the list of one that was away. What a key has
+rings and lists (`noded.gossip`); from nobody else, since a machine that was put out may still be on the list of one that was away. What a key has
 sealed must stay readable, so a node gives a key up only for a ring that has it as well: where two nodes have made keys apart, or one was put back to
 an older copy, the keeper takes what it lacks, and what seals stays its own. Keys of tokens are the exception: old ones end.
 """

@@ -26,7 +26,7 @@ from core.errors import Refused, Unavailable
 from core.real import RealEnv
 from core.rpc.membership import Member
 from core.rpc.mtls import Trust
-from noded import authority, keeper, token, wire
+from noded import certificate_authority, join_token, primary, wire
 from ring.draft import Draft
 from ring.policy import Policy
 from ring.settings import Settings
@@ -141,16 +141,16 @@ class LiveCluster:
         first = self.nodes[0].installation
         now_us = RealEnv().wall_us()
         installation = node.installation
-        ticket = keeper.make_token(first, now_us)
+        ticket = primary.make_token(first, now_us)
         application = wire.Application(
-            token.decode_token(ticket)[1],
+            join_token.decode_token(ticket)[1],
             Member(node.name, f"tls:{node.cluster_listen}", node.zone, 1),
-            authority.make_key(installation.identity),
+            certificate_authority.make_key(installation.identity),
             tuple(str(installation.devices / f"d{n}") for n in range(self.device_count)),
             1,
             False,
         )
-        welcome = keeper.admit(first, application, now_us)
+        welcome = primary.admit(first, application, now_us)
         config = msgspec.structs.replace(
             first.config(),
             listen=node.address,
@@ -158,7 +158,7 @@ class LiveCluster:
             zone=node.zone,
             cluster_listen=node.cluster_listen,
         )
-        pem = keeper.authority_pem(first.identity)
+        pem = primary.authority_pem(first.identity)
         store_welcome(installation, config, pem, welcome)
 
     def _draft(self, staged: Draft) -> Draft:
@@ -253,7 +253,7 @@ class LiveCluster:
     async def repair_now(self) -> None:
         """Have every node begin a pass of repair."""
         first = self.nodes[0].installation
-        await repair_now(first, keeper.roster_of(first))
+        await repair_now(first, primary.roster_of(first))
 
     async def wait_serving(self, timeout_s: float = 60.0) -> None:
         """Until every device answers. Raises Unavailable."""

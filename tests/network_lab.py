@@ -37,7 +37,7 @@ from core.runtime.netns import host_namespace, named
 from networkd.agent import needs, tap
 from networkd.agent.inside import tool, within
 from networkd.port import HostReport, HostState
-from noded import keeper
+from noded import primary
 from tests import installing
 
 ROOT = Path(__file__).parents[1]
@@ -305,7 +305,7 @@ class Host:
             config, Secrets(b"k" * 32, b"t" * 32, "a", "s", "u", "k", "account")
         )
         keyring.create(self.installation.keys, RealEnv())
-        keeper.found(self.installation, config)
+        primary.found(self.installation, config)
         settings = {"tunnel_address": self.address, "tunnel_device": "under"}
         (self.installation.data / "network.json").write_text(json.dumps(settings))
 

@@ -20,7 +20,7 @@ from core.env import Env
 from core.errors import RingstackError
 from core.installation import Config, Installation
 from core.rpc.link import Link
-from noded.keeper import roster_of
+from noded.primary import roster_of
 from objectd import wire
 from ring.local import objectd_name
 from ring.store import local_devices

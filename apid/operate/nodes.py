@@ -12,8 +12,8 @@ from core.rpc.link import Link
 from core.rpc.membership import Member, Roster
 from core.rpc.mtls import Trust
 from noded import wire
-from noded.keeper import roster_of
-from noded.spread import ask
+from noded.gossip import ask
+from noded.primary import roster_of
 from ring.local import devices_of
 from ring.store import RingStore
 

@@ -23,11 +23,11 @@ from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, Link, ServerConnection
 from core.rpc.membership import Roster, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, ROSTER, Trust
-from noded import authority, guest, keeper, wire
+from noded import certificate_authority, join_client, primary, wire
+from noded.gossip import Spread, ask
+from noded.join_token import decode_token
 from noded.server import NodeServer
 from noded.shared_keys import SharedKeys
-from noded.spread import Spread, ask
-from noded.token import decode_token
 from ring.epoch import Epoch
 from ring.store import THROTTLE_NAME, RingStore
 from tests.unit.noded.cluster import NOW_US, add_node, application, make_keeper
@@ -130,7 +130,7 @@ def test_a_removed_node_is_cut_off_and_stays_out(pair: Pair, run) -> None:
     async def work() -> None:
         async with pair.serve() as server, pair.link(pair.beta) as link:
             assert await link.wait_up(5)
-            keeper.remove(pair.alpha, "beta", lost=True)
+            primary.remove(pair.alpha, "beta", lost=True)
             server.drop_removed()
             assert (await link.ask(1, 0, b"")).status != 0
             assert not await link.wait_up(0.5)
@@ -141,7 +141,7 @@ def test_a_removed_node_is_cut_off_and_stays_out(pair: Pair, run) -> None:
 def test_a_node_does_not_call_what_was_removed(pair: Pair, run) -> None:
     """The client's side looks at the list too."""
     gamma = add_node(pair.alpha, pair.root / "gamma", "gamma", "h:9")
-    keeper.remove(pair.alpha, "beta", lost=True)
+    primary.remove(pair.alpha, "beta", lost=True)
     (gamma.identity / "roster.json").write_bytes((pair.alpha.identity / "roster.json").read_bytes())
 
     async def work() -> None:
@@ -220,7 +220,7 @@ def test_a_guest_may_ask_for_the_authority_and_join_and_nothing_else(pair: Pair)
                 wire.REPAIR,
                 99,
             ):
-                reply = await guest._call(
+                reply = await join_client._call(
                     f"127.0.0.1:{pair.port}", operation, wire.encode(1), open_context
                 )
                 assert (reply.status, reply.body) == (wire.BAD, b"")
@@ -234,7 +234,7 @@ def test_a_guest_cannot_send_much(pair: Pair) -> None:
     async def work() -> None:
         async with noded(pair.alpha):
             with pytest.raises(Unavailable):
-                await guest._call(
+                await join_client._call(
                     f"127.0.0.1:{pair.port}",
                     wire.JOIN,
                     bytes(1 << 20),
@@ -250,12 +250,12 @@ def test_questions_of_strangers_keep_no_machine_from_joining(pair: Pair) -> None
     async def work() -> None:
         tls = context(pair, certificate=False)
         asked = framing.encode_header(Frame(1, wire.AUTHORITY, 0, 0, 0, b"", b""))
-        token = keeper.make_token(pair.alpha, NOW_US)
+        token = primary.make_token(pair.alpha, NOW_US)
         wanted = wire.encode(_with_secret(application(pair.beta, "gamma", token), b"x" * 24))
         async with noded(pair.alpha):
             _, writer = await asyncio.open_connection("127.0.0.1", pair.port, ssl=tls)
             writer.write(asked * 1000)
-            reply = await guest._call(f"127.0.0.1:{pair.port}", wire.JOIN, wanted, tls)
+            reply = await join_client._call(f"127.0.0.1:{pair.port}", wire.JOIN, wanted, tls)
             assert reply.status == wire.REFUSED
             writer.transport.abort()
 
@@ -288,18 +288,18 @@ def test_a_machine_joins_through_any_node_and_only_with_a_token(pair: Pair) -> N
         beta_address = f"{pair.beta.config().cluster_listen}"
         env = RealEnv()
         async with noded(pair.alpha), noded(pair.beta):
-            text = keeper.make_token(pair.alpha, env.wall_us())
+            text = primary.make_token(pair.alpha, env.wall_us())
             fingerprint, _ = decode_token(text)
-            pem = await guest.fetch_authority(beta_address, fingerprint)
+            pem = await join_client.fetch_authority(beta_address, fingerprint)
             with pytest.raises(Refused, match="not the one of the token"):
-                await guest.fetch_authority(beta_address, bytes(32))
+                await join_client.fetch_authority(beta_address, bytes(32))
             wanted = application(machine, "gamma", text, "h:9")
             with pytest.raises(Conflict, match="unknown"):
-                await guest.join(beta_address, pem, _with_secret(wanted, b"guess"))
-            welcome = await guest.join(beta_address, pem, wanted)
+                await join_client.join(beta_address, pem, _with_secret(wanted, b"guess"))
+            welcome = await join_client.join(beta_address, pem, wanted)
             assert b"BEGIN CERTIFICATE" in welcome.certificate
             with pytest.raises(Conflict, match="used"):
-                await guest.join(beta_address, pem, wanted)
+                await join_client.join(beta_address, pem, wanted)
 
     asyncio.run(work())
 
@@ -335,12 +335,12 @@ def test_lists_and_rings_reach_every_node_that_asks(pair: Pair) -> None:
             assert newest is not None
             assert newest.number == changes[-1].epoch.number
             assert [epoch.number for epoch in seen] == [newest.number]
-            assert trust.roster() == keeper.roster_of(pair.alpha)
+            assert trust.roster() == primary.roster_of(pair.alpha)
             spread.close()
             await asyncio.sleep(0.01)
 
     asyncio.run(work())
-    assert keeper.roster_of(gamma).version == keeper.roster_of(pair.alpha).version
+    assert primary.roster_of(gamma).version == primary.roster_of(pair.alpha).version
 
 
 def test_a_node_whose_disk_refuses_what_others_tell_asks_again(pair: Pair) -> None:
@@ -377,7 +377,7 @@ def test_who_has_the_keepers_address_is_not_the_keeper(pair: Pair, tmp_path: Pat
     for one in (pair.beta, gamma):
         SharedKeys(one).take(SharedKeys(pair.alpha).read(), is_keeper=False)
     (pair.beta.identity / ROSTER).write_bytes((gamma.identity / ROSTER).read_bytes())
-    keeper.remove(pair.alpha, "beta", lost=True)
+    primary.remove(pair.alpha, "beta", lost=True)
     keyring.rotate(pair.beta.keys, env, 1)
     config = msgspec.structs.replace(pair.beta.config(), cluster_listen=f"127.0.0.1:{pair.port}")
     pair.beta.write_config(config)
@@ -401,7 +401,9 @@ def test_a_node_whose_list_was_put_back_is_told_the_newer_one(pair: Pair) -> Non
     signed = decode_signed(newest)
     alone = signed.roster.without("beta")
     path.write_bytes(
-        encode_signed(authority.sign(pair.alpha.identity, Roster(1, "alpha", alone.members)))
+        encode_signed(
+            certificate_authority.sign(pair.alpha.identity, Roster(1, "alpha", alone.members))
+        )
     )
     forged = encode_signed(signed._replace(roster=alone))
 
@@ -409,9 +411,9 @@ def test_a_node_whose_list_was_put_back_is_told_the_newer_one(pair: Pair) -> Non
         trust = Trust(pair.alpha.identity)
         assert not trust.admits("beta")
         async with noded(pair.alpha):
-            pem = keeper.authority_pem(pair.beta.identity)
+            pem = primary.authority_pem(pair.beta.identity)
             with pytest.raises(Conflict, match="not signed"):
-                await guest.tell_list(pair.address, pem, forged)
+                await join_client.tell_list(pair.address, pem, forged)
             assert not trust.admits("beta")
             spread = Spread(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
             await spread.once()
@@ -429,15 +431,15 @@ def test_a_machine_may_join_while_the_node_is_still_starting(pair: Pair) -> None
     """It asks again for a while; without patience it fails at once."""
 
     async def work() -> None:
-        address, fingerprint = f"127.0.0.1:{pair.port}", authority.fingerprint(pem)
+        address, fingerprint = f"127.0.0.1:{pair.port}", certificate_authority.fingerprint(pem)
         with pytest.raises(Unavailable):
-            await guest.fetch_authority(address, fingerprint)
-        asked = asyncio.create_task(guest.fetch_authority(address, fingerprint, wait_s=20))
+            await join_client.fetch_authority(address, fingerprint)
+        asked = asyncio.create_task(join_client.fetch_authority(address, fingerprint, wait_s=20))
         await asyncio.sleep(0.05)
         async with noded(pair.alpha):
             assert await asked == pem
 
-    pem = keeper.authority_pem(pair.alpha.identity)
+    pem = primary.authority_pem(pair.alpha.identity)
     asyncio.run(work())
 
 
@@ -467,27 +469,27 @@ def test_of_many_machines_with_one_token_one_gets_in(pair: Pair) -> None:
 
     async def work() -> None:
         async with noded(pair.alpha):
-            text = keeper.make_token(pair.alpha, RealEnv().wall_us())
-            pem = keeper.authority_pem(pair.alpha.identity)
+            text = primary.make_token(pair.alpha, RealEnv().wall_us())
+            pem = primary.authority_pem(pair.alpha.identity)
             asked = [
                 application(machine, f"m{number}", text, f"h:{number + 1}")
                 for number, machine in enumerate(machines)
             ]
             address = f"127.0.0.1:{pair.port}"
             answers = await asyncio.gather(
-                *(guest.join(address, pem, one) for one in asked), return_exceptions=True
+                *(join_client.join(address, pem, one) for one in asked), return_exceptions=True
             )
         assert sum(isinstance(one, wire.Welcome) for one in answers) == 1
         assert [str(one.code) for one in answers if isinstance(one, Conflict)] == ["BadToken"] * 3
 
     asyncio.run(work())
-    assert len(keeper.roster_of(pair.alpha).members) == 3
+    assert len(primary.roster_of(pair.alpha).members) == 3
 
 
 def test_a_token_is_used_up_by_one_thread(pair: Pair) -> None:
     """The look at it and its end are one step, whoever else has the ring's lock meanwhile."""
     for trial in range(5):
-        text = keeper.make_token(pair.alpha, NOW_US)
+        text = primary.make_token(pair.alpha, NOW_US)
         names = [f"t{trial}-{number}" for number in range(4)]
         asked = [
             application(Installation(pair.root / name), name, text, f"{name}:1") for name in names
@@ -498,7 +500,7 @@ def test_a_token_is_used_up_by_one_thread(pair: Pair) -> None:
             together.wait()
             while True:
                 try:
-                    keeper.admit(pair.alpha, one, NOW_US)
+                    primary.admit(pair.alpha, one, NOW_US)
                 except Conflict:  # another has the lock
                     continue
                 except Refused:

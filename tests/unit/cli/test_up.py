@@ -20,8 +20,8 @@ from core.auth import keyring
 from core.errors import Conflict, Refused, Unavailable
 from core.installation import IDENTITY, Installation
 from core.real import RealEnv
-from noded import keepsake
-from noded.keeper import roster_of
+from noded import device_cluster_record
+from noded.primary import roster_of
 from ring.file import encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore, local_devices
@@ -161,15 +161,15 @@ def as_if_run(installation: Installation) -> None:
         path.mkdir(parents=True, exist_ok=True)
         identity = {"device": one.id, "installation": installation.config().installation}
         (path / IDENTITY).write_text(json.dumps(identity))
-        (path / keepsake.RING).write_bytes(encode_epoch(epoch))
+        (path / device_cluster_record.RING).write_bytes(encode_epoch(epoch))
 
 
 def test_the_former_name_on_the_devices_is_no_other_machine(tmp_path: Path) -> None:
     installation = alone(tmp_path)
     as_if_run(installation)
     rename(installation, node="alpha")
-    keepsake.take_newer(installation)
-    assert len(keepsake.device_paths(installation)) == 3
+    device_cluster_record.take_newer(installation)
+    assert len(device_cluster_record.device_paths(installation)) == 3
 
 
 @pytest.mark.parametrize("opened", [False, True])
@@ -186,12 +186,12 @@ def test_a_copy_from_before_a_new_name_takes_that_one_alone(tmp_path: Path, open
     as_if_run(installation)
     copy = Installation(tmp_path / "copy")
     with pytest.raises(Refused, match="--name alpha --zone 7"):
-        keepsake.take_newer(copy)
+        device_cluster_record.take_newer(copy)
     with pytest.raises(Conflict, match="--name alpha --zone 7"):
         rename(copy, node="beta")
     rename(copy, node="alpha", zone=7)
-    keepsake.take_newer(copy)
-    assert len(keepsake.device_paths(copy)) == 3
+    device_cluster_record.take_newer(copy)
+    assert len(device_cluster_record.device_paths(copy)) == 3
 
 
 def test_a_ring_on_its_way_keeps_its_names(tmp_path: Path) -> None:

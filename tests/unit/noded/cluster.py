@@ -11,7 +11,7 @@ from cli.node import store_welcome
 from core.data_format import DATA_FORMAT
 from core.installation import Config, Installation
 from core.rpc.membership import Member
-from noded import authority, keeper, token, wire
+from noded import certificate_authority, join_token, primary, wire
 
 NOW_US = 1_000_000_000
 
@@ -35,9 +35,9 @@ def application(
     installation: Installation, name: str, text: str, listen: str = "127.0.0.1:7200"
 ) -> wire.Application:
     return wire.Application(
-        token.decode_token(text)[1],
+        join_token.decode_token(text)[1],
         Member(name, f"tls:{listen}", 2, 1),
-        authority.make_key(installation.identity),
+        certificate_authority.make_key(installation.identity),
         ("/disks/0", "/disks/1"),
         None,
         False,
@@ -50,10 +50,10 @@ def add_node(
 ) -> Installation:
     """A machine that has joined with a token of the keeper."""
     installation = Installation(data)
-    text = keeper.make_token(alpha, NOW_US)
-    welcome = keeper.admit(alpha, application(installation, name, text, listen), NOW_US)
+    text = primary.make_token(alpha, NOW_US)
+    welcome = primary.admit(alpha, application(installation, name, text, listen), NOW_US)
     config = msgspec.structs.replace(alpha.config(), node=name, cluster_listen=listen, zone=2)
-    pem = keeper.authority_pem(alpha.identity)
+    pem = primary.authority_pem(alpha.identity)
     store_welcome(installation, config, pem, welcome)
     return installation
 

@@ -16,11 +16,11 @@ from core.real import RealEnv
 from core.rpc.membership import Member, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY_KEY, KEY, ROSTER, Trust
 from core.rpc.node_key import node_key
-from noded import authority, keeper, keepsake, wire
+from noded import certificate_authority, device_cluster_record, primary, wire
 from noded.conductor import RingFiles
-from noded.keeper import TOKEN_S
+from noded.gossip import take_roster
 from noded.main import forget_old_devices, welcome
-from noded.spread import take_roster
+from noded.primary import TOKEN_S
 from objectd.device import DeviceIdentity
 from ring.file import decode_epoch, encode_epoch
 from ring.goal import Goal
@@ -41,7 +41,7 @@ def test_a_machine_joins_with_its_devices_staged(alpha: Installation, tmp_path: 
     beta = add_node(alpha, tmp_path / "beta", "beta")
     assert (beta.keys / "1").read_bytes() == key.read_bytes()
     assert (beta.keys / "1").stat().st_mode & 0o077 == 0
-    assert [one.name for one in keeper.roster_of(beta).members] == ["alpha", "beta"]
+    assert [one.name for one in primary.roster_of(beta).members] == ["alpha", "beta"]
     assert beta.secrets() == alpha.secrets()
     assert beta.config().installation == alpha.config().installation
     assert RingStore(beta.ring).numbers() == [1]
@@ -73,15 +73,17 @@ def test_an_interrupted_join_can_be_repeated(alpha: Installation, tmp_path: Path
     with pytest.raises(Conflict, match="a node beta already"):
         add_node(alpha, tmp_path / "namesake", "beta", "127.0.0.1:7300")
     add_node(alpha, tmp_path / "beta", "beta")
-    assert [member.name for member in keeper.roster_of(alpha).members] == ["alpha", "beta"]
+    assert [member.name for member in primary.roster_of(alpha).members] == ["alpha", "beta"]
     assert [device.node for device in RingStore(alpha.ring).draft().devices].count("beta") == 2
 
 
 def test_a_node_with_another_data_format_cannot_join(alpha: Installation, tmp_path: Path) -> None:
-    request = application(Installation(tmp_path / "beta"), "beta", keeper.make_token(alpha, NOW_US))
+    request = application(
+        Installation(tmp_path / "beta"), "beta", primary.make_token(alpha, NOW_US)
+    )
     with pytest.raises(Refused, match="uses data format 1"):
-        keeper.admit(alpha, msgspec.structs.replace(request, data_format=1), NOW_US)
-    assert len(keeper.roster_of(alpha).members) == 1
+        primary.admit(alpha, msgspec.structs.replace(request, data_format=1), NOW_US)
+    assert len(primary.roster_of(alpha).members) == 1
 
 
 def test_keys_are_for_their_owner_alone(alpha: Installation, tmp_path: Path) -> None:
@@ -95,15 +97,15 @@ def test_keys_are_for_their_owner_alone(alpha: Installation, tmp_path: Path) -> 
 
 def test_a_token_lets_one_machine_in_once(alpha: Installation, tmp_path: Path) -> None:
     """And not after its time; what is stored would not let anybody in."""
-    text = keeper.make_token(alpha, NOW_US)
+    text = primary.make_token(alpha, NOW_US)
     late = application(Installation(tmp_path / "late"), "late", text)
     with pytest.raises(Refused, match="too old"):
-        keeper.admit(alpha, late, NOW_US + TOKEN_S * 1_000_000)
-    keeper.admit(alpha, application(Installation(tmp_path / "b"), "beta", text), NOW_US)
+        primary.admit(alpha, late, NOW_US + TOKEN_S * 1_000_000)
+    primary.admit(alpha, application(Installation(tmp_path / "b"), "beta", text), NOW_US)
     again = application(Installation(tmp_path / "c"), "gamma", text, "h:1")
     with pytest.raises(Refused, match="used"):
-        keeper.admit(alpha, again, NOW_US)
-    unused = keeper.make_token(alpha, NOW_US)
+        primary.admit(alpha, again, NOW_US)
+    unused = primary.make_token(alpha, NOW_US)
     files = b"".join(path.read_bytes() for path in alpha.identity.iterdir())
     assert application(Installation(tmp_path / "d"), "d", unused).secret not in files
 
@@ -112,18 +114,18 @@ def test_a_refused_machine_may_try_again_with_its_token(
     alpha: Installation, tmp_path: Path
 ) -> None:
     """A name that is taken costs nothing but a word."""
-    text = keeper.make_token(alpha, NOW_US)
+    text = primary.make_token(alpha, NOW_US)
     with pytest.raises(Conflict, match="a node alpha already"):
-        keeper.admit(alpha, application(Installation(tmp_path / "b"), "alpha", text), NOW_US)
-    keeper.admit(alpha, application(Installation(tmp_path / "b"), "beta", text), NOW_US)
+        primary.admit(alpha, application(Installation(tmp_path / "b"), "alpha", text), NOW_US)
+    primary.admit(alpha, application(Installation(tmp_path / "b"), "beta", text), NOW_US)
 
 
 def test_only_the_keeper_decides(alpha: Installation, tmp_path: Path) -> None:
     """Another node says who the keeper is."""
     beta = add_node(alpha, tmp_path / "beta", "beta")
     for work in (
-        lambda: keeper.make_token(beta, NOW_US),
-        lambda: keeper.remove(beta, "alpha", lost=True),
+        lambda: primary.make_token(beta, NOW_US),
+        lambda: primary.remove(beta, "alpha", lost=True),
     ):
         with pytest.raises(Refused, match="ask node alpha at tls:127"):
             work()
@@ -132,7 +134,7 @@ def test_only_the_keeper_decides(alpha: Installation, tmp_path: Path) -> None:
 def test_a_cloud_of_one_machine_has_no_nodes_to_list(tmp_path: Path) -> None:
     """And says how to open it."""
     with pytest.raises(Refused, match="--cluster-listen"):
-        keeper.roster_of(Installation(tmp_path))
+        primary.roster_of(Installation(tmp_path))
 
 
 def test_a_node_that_holds_data_is_removed_only_as_lost(
@@ -146,14 +148,14 @@ def test_a_node_that_holds_data_is_removed_only_as_lost(
     for change in build_all(store.draft(), store.current()):
         store.write(change.epoch)
     with pytest.raises(Conflict, match=r"devices 3, 4 of node beta hold data"):
-        keeper.remove(alpha, "beta", lost=False)
-    assert keeper.remove(alpha, "beta", lost=True) == [3, 4]
+        primary.remove(alpha, "beta", lost=False)
+    assert primary.remove(alpha, "beta", lost=True) == [3, 4]
     assert Trust(alpha.identity).admits("beta")
     assert {one.node for one in store.draft().devices} == {"alpha"}
     for change in build_all(store.draft(), store.current()):
         store.write(change.epoch)
-    keeper.remove(alpha, "beta", lost=True)
-    assert keeper.roster_of(alpha).removed == ("beta",)
+    primary.remove(alpha, "beta", lost=True)
+    assert primary.roster_of(alpha).removed == ("beta",)
     assert not Trust(alpha.identity).admits("beta")
     assert not store.draft().lost
 
@@ -164,7 +166,7 @@ def test_a_lost_node_that_comes_back_is_wanted_again(alpha: Installation, tmp_pa
     store = RingStore(alpha.ring)
     apply(store)
     before = store.draft()
-    keeper.remove(alpha, "beta", lost=True)
+    primary.remove(alpha, "beta", lost=True)
     assert welcome(store, {"gamma"})
     assert len(store.draft().devices) == 3
     with store.locked():
@@ -182,12 +184,12 @@ def test_nodes_are_not_lost_without_a_word_where_no_majority_is_left(
         add_node(alpha, tmp_path / name, name, f"127.0.0.1:{7200 + 100 * number}")
     store = RingStore(alpha.ring)
     apply(store)
-    keeper.remove(alpha, "beta", lost=True)
+    primary.remove(alpha, "beta", lost=True)
     draft, numbers = store.draft(), store.numbers()
     with pytest.raises(Conflict, match=r"no majority is left .* --accept-loss"):
-        keeper.remove(alpha, "gamma", lost=True)
+        primary.remove(alpha, "gamma", lost=True)
     assert (store.draft(), store.numbers()) == (draft, numbers)
-    keeper.remove(alpha, "gamma", lost=True, accept_loss=True)
+    primary.remove(alpha, "gamma", lost=True, accept_loss=True)
     epoch = store.current()
     assert epoch is not None
     assert (epoch.number, epoch.lost) == (numbers[-1] + 1, {3, 4, 5, 6})
@@ -203,9 +205,9 @@ def test_a_node_that_is_about_to_get_data_is_not_removed(
     store = RingStore(alpha.ring)
     store.write_goal(Goal(store.draft(), 1, 1, 1, 1))
     with pytest.raises(Conflict, match="under way that gives data to node beta"):
-        keeper.remove(alpha, "beta", lost=False)
+        primary.remove(alpha, "beta", lost=False)
     assert Trust(alpha.identity).admits("beta")
-    keeper.remove(alpha, "beta", lost=True)
+    primary.remove(alpha, "beta", lost=True)
     goal = store.goal()
     assert goal is not None
     assert {one.node for one in goal.draft.devices} == {"alpha"}
@@ -242,7 +244,7 @@ def test_a_node_whose_devices_hold_nothing_goes_at_once(
 ) -> None:
     """They were only staged; its name is not given again."""
     add_node(alpha, tmp_path / "beta", "beta")
-    assert keeper.remove(alpha, "beta", lost=False) == [3, 4]
+    assert primary.remove(alpha, "beta", lost=False) == [3, 4]
     with pytest.raises(Conflict, match="was removed"):
         add_node(alpha, tmp_path / "beta2", "beta")
 
@@ -257,8 +259,8 @@ def test_a_node_may_be_reached_elsewhere(alpha: Installation, tmp_path: Path) ->
         store.write(change.epoch)
     before = store.current()
     assert before is not None
-    told = keeper.readdress(alpha, "beta", "tls:[::1]:9000")
-    assert keeper.readdress(alpha, "beta", "tls:[::1]:9000") == told
+    told = primary.readdress(alpha, "beta", "tls:[::1]:9000")
+    assert primary.readdress(alpha, "beta", "tls:[::1]:9000") == told
     after = decode_epoch(told.ring, "told")
     assert after.number == before.number + 1
     assert (after.tables, after.since.tolist()) == (before.tables, before.since.tolist())
@@ -270,10 +272,10 @@ def test_a_node_may_be_reached_elsewhere(alpha: Installation, tmp_path: Path) ->
     )
     for taken, by in (("127.0.0.1:7100", "another node"), ("[::1]:7202", "a device")):
         with pytest.raises(Conflict, match=by):
-            keeper.readdress(alpha, "beta", f"tls:{taken}")
+            primary.readdress(alpha, "beta", f"tls:{taken}")
     store.write_goal(Goal(store.draft(), 0, after.number, 0, 0))
     with pytest.raises(Conflict, match="being changed"):
-        keeper.readdress(alpha, "beta", "tls:127.0.0.1:7300")
+        primary.readdress(alpha, "beta", "tls:127.0.0.1:7300")
 
 
 def test_messages_are_as_documented() -> None:
@@ -330,23 +332,23 @@ def test_a_list_that_the_keeper_has_not_signed_is_refused(
     alpha: Installation, tmp_path: Path
 ) -> None:
     """Neither one that was changed, nor one of another cloud's keeper."""
-    pem = keeper.authority_pem(alpha.identity)
+    pem = primary.authority_pem(alpha.identity)
     data = (alpha.identity / ROSTER).read_bytes()
-    assert authority.verify(pem, data).roster == keeper.roster_of(alpha)
+    assert certificate_authority.verify(pem, data).roster == primary.roster_of(alpha)
     signed = decode_signed(data)
     evil = signed.roster.with_member(Member("evil", "tls:h:1", 1, 1))
     with pytest.raises(Corrupt, match="not signed"):
-        authority.verify(pem, encode_signed(signed._replace(roster=evil)))
+        certificate_authority.verify(pem, encode_signed(signed._replace(roster=evil)))
     other = make_keeper(tmp_path / "other")
     with pytest.raises(Corrupt, match="not signed"):
-        authority.verify(pem, (other.identity / ROSTER).read_bytes())
+        certificate_authority.verify(pem, (other.identity / ROSTER).read_bytes())
 
 
 def test_what_is_no_key_gets_no_certificate(alpha: Installation) -> None:
     """The application comes from outside."""
-    for pem in (b"", b"junk", keeper.authority_pem(alpha.identity)):
+    for pem in (b"", b"junk", primary.authority_pem(alpha.identity)):
         with pytest.raises(Refused, match="key"):
-            authority.issue(alpha.identity, "x", pem)
+            certificate_authority.issue(alpha.identity, "x", pem)
 
 
 def test_devices_have_ring_and_list_with_them_for_a_data_directory_that_is_put_back(
@@ -367,18 +369,18 @@ def test_devices_have_ring_and_list_with_them_for_a_data_directory_that_is_put_b
     apply(store)
     newest = store.current()
     assert newest is not None
-    keepsake.give(alpha, (alpha.identity / ROSTER).read_bytes())
-    keepsake.give(alpha, old)
+    device_cluster_record.give(alpha, (alpha.identity / ROSTER).read_bytes())
+    device_cluster_record.give(alpha, old)
     (alpha.data / newest.devices[0].path / "ring").write_bytes(encode_epoch(newest))
     (alpha.data / newest.devices[1].path / "ring").write_bytes(b"damaged")
     wanted = store.draft()
     shutil.rmtree(alpha.ring)
     shutil.copytree(tmp_path / "ring", alpha.ring)
     (alpha.identity / ROSTER).write_bytes(old)
-    keepsake.take_newer(alpha)
+    device_cluster_record.take_newer(alpha)
     assert store.numbers()[-1] == newest.number
     assert store.draft() == wanted
     assert Trust(alpha.identity).admits("beta")
     shutil.rmtree(alpha.identity)
     with pytest.raises(Refused, match="cluster with beta: put back a later copy"):
-        keepsake.take_newer(alpha)
+        device_cluster_record.take_newer(alpha)

@@ -17,7 +17,7 @@ from core.errors import Corrupt
 from core.installation import Config, Secrets
 from core.rpc.membership import Member, Roster, Signed, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY_KEY, ROSTER
-from noded import authority, keeper, wire
+from noded import certificate_authority, primary, wire
 from ring.build import build
 from ring.draft import decode_draft, encode_draft
 from ring.epoch import Epoch
@@ -83,16 +83,16 @@ def test_a_newer_ring_is_used_and_handed_on_as_it_is(tmp_path: Path) -> None:
 def test_a_newer_list_of_nodes_keeps_its_signature(tmp_path: Path) -> None:
     """The keeper has signed also what is not understood here; what was added by somebody else has no signature."""
     alpha = make_keeper(tmp_path / "alpha")
-    pem = keeper.authority_pem(alpha.identity)
+    pem = primary.authority_pem(alpha.identity)
     document = json.loads((alpha.identity / ROSTER).read_bytes())
     newer = document | {"roster": with_more(document["roster"])}
     with pytest.raises(Corrupt, match="not signed"):
-        authority.verify(pem, json.dumps(newer).encode())
+        certificate_authority.verify(pem, json.dumps(newer).encode())
     text = json.dumps(newer["roster"], separators=(",", ":")).encode()
-    key = authority._load_key(alpha.identity / AUTHORITY_KEY)
+    key = certificate_authority._load_key(alpha.identity / AUTHORITY_KEY)
     signature = msgspec.json.encode(key.sign(b"ringstack roster\0" + text))
     data = json.dumps(newer | {"signature": json.loads(signature)}, indent=2).encode()
-    assert authority.verify(pem, data).roster == keeper.roster_of(alpha)
+    assert certificate_authority.verify(pem, data).roster == primary.roster_of(alpha)
 
 
 ROSTER_OF_ONE = Signed(Roster(1, "a", (Member("a", "tls:h:1", 1, 1),)), b"s")

@@ -21,7 +21,9 @@ async def fetch_authority(address: str, fingerprint: bytes, *, wait_s: float = 0
 
     A node that does not answer may just be starting: it is asked again for `wait_s`.
     """
-    from noded import authority  # loads the library of certificates, which is rarely needed
+    from noded import (
+        certificate_authority,  # loads the library of certificates, which is rarely needed
+    )
 
     context = _context()
     context.verify_mode = ssl.CERT_NONE  # nothing is said before the fingerprint has been compared
@@ -35,7 +37,7 @@ async def fetch_authority(address: str, fingerprint: bytes, *, wait_s: float = 0
                 raise
         await asyncio.sleep(AGAIN_S)
     pem = _body(reply)
-    if authority.fingerprint(pem) != fingerprint:
+    if certificate_authority.fingerprint(pem) != fingerprint:
         raise Refused("OtherCluster", f"the cloud at {address} is not the one of the token")
     return pem
 

@@ -20,7 +20,7 @@ from core.real import write_durably
 from core.rpc.link import LOST, Link
 from core.rpc.membership import Member, decode_signed
 from core.rpc.mtls import AUTHORITY, ROSTER, Trust
-from noded import guest, wire
+from noded import join_client, wire
 from noded.shared_keys import SharedKeys
 from ring.epoch import Epoch
 from ring.file import decode_epoch
@@ -141,7 +141,7 @@ class Spread:
         pem, signed = (directory / AUTHORITY).read_bytes(), (directory / ROSTER).read_bytes()
         try:
             async with asyncio.timeout(TELL_S):
-                await guest.tell_list(member.address, pem, signed)
+                await join_client.tell_list(member.address, pem, signed)
         except (RingstackError, TimeoutError) as error:
             log.debug("node %s is not told the list of nodes: %s", member.name, error)
         await asyncio.sleep(TELL_EVERY_S)
@@ -168,9 +168,11 @@ def take_roster(trust: Trust, store: RingStore, data: bytes) -> None:
     """Keep a list of nodes if it is newer than ours, and signed. Raises Corrupt, and Conflict while ours is being changed."""
     if decode_signed(data).roster.version <= trust.roster().version:
         return
-    from noded import authority  # loads the library of certificates, which is rarely needed
+    from noded import (
+        certificate_authority,  # loads the library of certificates, which is rarely needed
+    )
 
-    signed = authority.verify((trust.directory / AUTHORITY).read_bytes(), data)
+    signed = certificate_authority.verify((trust.directory / AUTHORITY).read_bytes(), data)
     with store.locked():
         if signed.roster.version > trust.roster().version:
             write_durably(trust.directory / ROSTER, data)

@@ -105,7 +105,7 @@ def take_newer(installation: Installation) -> None:
             if trust.exists and (path / ROSTER).exists():
                 signed = (path / ROSTER).read_bytes()
                 if decode_signed(signed).roster.version > trust.roster().version:
-                    from noded.spread import take_roster  # much to load, for a rare day
+                    from noded.gossip import take_roster  # much to load, for a rare day
 
                     take_roster(trust, store, signed)
         except (Corrupt, Conflict, OSError) as error:

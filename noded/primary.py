@@ -18,7 +18,7 @@ from core.errors import Conflict, Refused
 from core.installation import Config, Installation, identity_url
 from core.rpc.membership import Member, Roster, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY, ROSTER
-from noded import authority, token
+from noded import certificate_authority, join_token
 from noded.shared_keys import KINDS
 from noded.wire import Application, Readdressed, Welcome
 from ring.draft import Draft
@@ -37,37 +37,43 @@ def found(installation: Installation, config: Config) -> None:
     if (directory / ROSTER).exists():
         old = roster_of(installation)
         if all(one.address != address for one in old.members):
-            signed = authority.sign(directory, old.with_address(config.node, address))
-            authority.store_roster(directory, signed)
+            signed = certificate_authority.sign(directory, old.with_address(config.node, address))
+            certificate_authority.store_roster(directory, signed)
         return
-    authority.make_authority(directory, config.installation)
-    public = authority.make_key(directory)
-    certificate = authority.issue(directory, config.node, public)
-    authority.store_certificate(directory, certificate, (directory / AUTHORITY).read_bytes())
+    certificate_authority.make_authority(directory, config.installation)
+    public = certificate_authority.make_key(directory)
+    certificate = certificate_authority.issue(directory, config.node, public)
+    certificate_authority.store_certificate(
+        directory, certificate, (directory / AUTHORITY).read_bytes()
+    )
     member = Member(config.node, address, config.zone, config.ring_region)
     roster = Roster(1, config.node, ()).with_member(member)
-    authority.store_roster(directory, authority.sign(directory, roster))
+    certificate_authority.store_roster(directory, certificate_authority.sign(directory, roster))
 
 
 def take_name(installation: Installation, config: Config) -> None:
     """Have a keeper that is alone certified and listed with the name and the zone of these settings. May be repeated."""
     directory, old = installation.identity, roster_of(installation)
     (listed,) = old.members
-    certificate = authority.issue(directory, config.node, authority.make_key(directory))
-    authority.store_certificate(directory, certificate, authority_pem(directory))
+    certificate = certificate_authority.issue(
+        directory, config.node, certificate_authority.make_key(directory)
+    )
+    certificate_authority.store_certificate(directory, certificate, authority_pem(directory))
     member = Member(config.node, listed.address, config.zone, listed.ring_region)
     roster = Roster(old.version + 1, config.node, (member,), old.removed)
-    authority.store_roster(directory, authority.sign(directory, roster))
+    certificate_authority.store_roster(directory, certificate_authority.sign(directory, roster))
 
 
 def make_token(installation: Installation, now_us: int, valid_s: int = TOKEN_S) -> str:
     """A token for one machine. Raises Refused on a node that is not the keeper."""
     directory = installation.identity
     require_keeper(installation)
-    secret = secrets.token_bytes(token.SECRET_BYTES)
+    secret = secrets.token_bytes(join_token.SECRET_BYTES)
     with RingStore(installation.ring).locked():
-        token.keep(directory, secret, until_us=now_us + valid_s * 1_000_000, now_us=now_us)
-    return token.encode_token(authority.fingerprint(authority_pem(directory)), secret)
+        join_token.keep(directory, secret, until_us=now_us + valid_s * 1_000_000, now_us=now_us)
+    return join_token.encode_token(
+        certificate_authority.fingerprint(authority_pem(directory)), secret
+    )
 
 
 def authority_pem(directory: Path) -> bytes:
@@ -117,7 +123,7 @@ def admit(installation: Installation, application: Application, now_us: int) -> 
     require_keeper(installation)
     directory, store = installation.identity, RingStore(installation.ring)
     with store.locked():
-        token.check(directory, application.secret, now_us)
+        join_token.check(directory, application.secret, now_us)
         if application.data_format != DATA_FORMAT:
             text = describe_mismatch("the joining node", application.data_format)
             raise Refused("OtherDataFormat", text)
@@ -129,13 +135,15 @@ def admit(installation: Installation, application: Application, now_us: int) -> 
         keys = key_files(installation)
         if not is_repeated_join(roster, epoch, application.member):
             roster = roster.with_member(application.member)
-        certificate = authority.issue(directory, application.member.name, application.public_key)
+        certificate = certificate_authority.issue(
+            directory, application.member.name, application.public_key
+        )
         draft = with_devices(store.draft(), epoch, application)
-        signed = authority.sign(directory, roster)
+        signed = certificate_authority.sign(directory, roster)
         # before anything lets it in: should we die here, the token is lost and not good for another machine
-        token.use(directory, application.secret)
+        join_token.use(directory, application.secret)
         store.write_draft(draft)
-        authority.store_roster(directory, signed)
+        certificate_authority.store_roster(directory, signed)
     config = installation.config()
     return Welcome(
         certificate,
@@ -216,7 +224,7 @@ def readdress(installation: Installation, name: str, address: str) -> Readdresse
             )
         known = roster.member(name)
         if known is not None and known.address != address:
-            signed = authority.sign(directory, roster.with_address(name, address))
+            signed = certificate_authority.sign(directory, roster.with_address(name, address))
 
             held = [*draft.devices, *draft.lost, *epoch.devices]
             moved = {one.id: beside(one.address, address) for one in held if one.node == name}
@@ -225,7 +233,9 @@ def readdress(installation: Installation, name: str, address: str) -> Readdresse
             store.write_draft(draft.readdressed(moved))
             epoch = epoch.readdressed(moved)
             store.publish(epoch)
-            authority.store_roster(directory, signed)  # last: until then all this is done again
+            certificate_authority.store_roster(
+                directory, signed
+            )  # last: until then all this is done again
     return Readdressed((directory / ROSTER).read_bytes(), encode_epoch(epoch))
 
 
@@ -287,8 +297,8 @@ def remove(
                 msgspec.structs.replace(goal, draft=goal.draft.without_node(name, lost=False))
             )
         if not holding:
-            signed = authority.sign(installation.identity, without)
-            authority.store_roster(installation.identity, signed)
+            signed = certificate_authority.sign(installation.identity, without)
+            certificate_authority.store_roster(installation.identity, signed)
     return staged
 
 
