@@ -8,11 +8,11 @@ import hashlib
 import hmac
 from collections import OrderedDict
 
-from authd import tokens
-from authd.authority import Authority
-from authd.methods import Attempt, application_credential
-from authd.scope import Scope
-from authd.signers import signer_of
+from authd.credential.access_keys import signer_of
+from authd.login.methods import Attempt, application_credential
+from authd.login.scope import Scope
+from authd.service import Authority
+from authd.token import tokens
 from core.api.app import Authenticate
 from core.api.fault import Fault, unauthorized
 from core.auth.identity import Identity

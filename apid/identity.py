@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from apid.operate.app import PREFIX as OPERATE_PREFIX
 from authd.app import PREFIX, open_authority
-from authd.authority import Authority
 from authd.bootstrap import Plan, add_new_services, bootstrap, follow_address
+from authd.service import Authority
 from blockd.app import PREFIX as VOLUME_PREFIX
 from computed.app import PREFIX as COMPUTE_PREFIX
 from computed.placement.app import PREFIX as PLACEMENT_PREFIX

@@ -9,8 +9,8 @@ from functools import partial
 from apid.basic import basic_door
 from apid.remote import Remote
 from apid.stacks import roles_of
-from authd.authority import Authority
-from authd.doors import door
+from authd.authentication import door
+from authd.service import Authority
 from core.api.app import App
 from core.api.in_process_client import LocalApps
 from core.auth.policy import Policy

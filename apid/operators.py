@@ -8,8 +8,8 @@ from typing import NamedTuple
 from apid.operate.app import PREFIX, TYPE, make_app
 from apid.operate.rules import RULES
 from apid.operate.service import Service
-from authd.authority import Authority
-from authd.doors import door
+from authd.authentication import door
+from authd.service import Authority
 from core.api.app import App
 from core.api.in_process_client import LocalApps
 from core.auth.policy import Policy

@@ -13,9 +13,9 @@ from apid.check.checker import Checker
 from apid.check.mend import Services
 from apid.iam.app import open_iam
 from apid.remote import Remote
-from authd import housekeeping
+from authd import purge
 from authd.app import make_app
-from authd.authority import Authority
+from authd.service import Authority
 from blockd import leftovers
 from computed.console_proxy import ConsoleProxy
 from core.api.app import App
@@ -65,7 +65,7 @@ async def compose(
     ]
     local.add(*apps)
     loops = [
-        lambda: housekeeping.run_for_ever(authority),
+        lambda: purge.run_for_ever(authority),
         image_service.worker.run_for_ever,
         block_service.worker.run_for_ever,
         lambda: leftovers.run_for_ever(block_service.service),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from authd.authority import Authority
+from authd.service import Authority
 from blockd import settings
 from blockd.port import Chunks, Nodes
 from blockd.s3_chunks import S3Chunks

@@ -10,12 +10,14 @@ import sqlalchemy as sa
 
 from apid.iam.app import for_stack
 from apid.iam.rules import RULES as IAM_RULES
-from authd import domains, grants, projects, users
-from authd.authority import Authority
-from authd.doors import door
-from authd.methods import find_user
-from authd.scope import Name
-from authd.signers import signer_of
+from authd.assignment import grants
+from authd.authentication import door
+from authd.credential.access_keys import signer_of
+from authd.identity import users
+from authd.login.methods import find_user
+from authd.login.scope import Name
+from authd.resource import domains, projects
+from authd.service import Authority
 from core.api.app import App
 from core.api.client import Client
 from core.api.in_process_client import LocalApps

@@ -4,17 +4,18 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from authd import revocations, settings
+from authd import settings
 from authd.api.discovery import Discovery
-from authd.authority import Authority
-from authd.doors import door
-from authd.familiar import Familiar
+from authd.authentication import door
+from authd.credential.vault import DIRECTORY, Vault
+from authd.federation.oidc import OpenIdConnect
+from authd.identity.password import Hasher
+from authd.login.known_addresses import Familiar
 from authd.migrations import SCHEMA
-from authd.oidc import OpenIdConnect
-from authd.password import Hasher
 from authd.resources import RESOURCES
 from authd.rules import RULES
-from authd.vault import DIRECTORY, Vault
+from authd.service import Authority
+from authd.token import revocations
 from core.api.app import App
 from core.api.route import Route, RouteTable
 from core.auth.keyring import Keyring

@@ -14,8 +14,11 @@ from urllib.parse import urlsplit
 import msgspec
 import sqlalchemy as sa
 
-from authd import credentials, domains, grants, projects, roles, users
-from authd.authority import Authority
+from authd.assignment import grants, roles
+from authd.credential import credentials
+from authd.identity import users
+from authd.resource import domains, projects
+from authd.service import Authority
 from authd.tables import catalog, project
 from core.sql import rows
 from core.sql.database import Connection

@@ -7,7 +7,7 @@ quickly. Whether a token holds at all is decided anew each time.
 
 from __future__ import annotations
 
-from authd.authority import Authority
+from authd.service import Authority
 
 KEPT_MAX = 1000
 FRESH_US = 2_000_000

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field
 
-from authd.vault import Vault
+from authd.credential.vault import Vault
 from blockd.volume_api import VolumeAPI
 from computed.outside import Daemons
 from core.api.app import uuid_text

@@ -8,7 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Mapping
 
-from authd import limits
+from authd.resource import limits
 from core.api.context import RequestContext
 from core.auth.service_token import PROJECT_ID, is_service
 from core.sql.database import Connection

@@ -6,8 +6,8 @@ from typing import cast
 
 from msgspec import msgpack
 
-from authd.authority import Authority
-from authd.lookups import LookUps
+from authd.service import Authority
+from authd.token.lookups import LookUps
 from core.api.client import Reply
 from core.auth import identity_wire as wire
 from core.auth.authenticator import Authenticator

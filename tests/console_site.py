@@ -22,7 +22,7 @@ from apid.operate.app import PREFIX, TYPE, make_app
 from apid.plane import compose
 from apid.remote import Remote
 from apid.storage import account_in
-from authd.doors import door
+from authd.authentication import door
 from computed import hosts
 from computed.port import Capacity
 from core.http.server import Request, Response

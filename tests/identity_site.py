@@ -11,8 +11,8 @@ from typing import Any, NamedTuple, TypeVar
 from urllib.parse import urlsplit
 
 from authd.app import make_app, open_authority
-from authd.authority import Authority
 from authd.bootstrap import Plan, bootstrap
+from authd.service import Authority
 from core.auth import keyring as keys
 from core.auth.keyring import Keyring
 from core.http.server import Request, Response

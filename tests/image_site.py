@@ -11,8 +11,9 @@ from urllib.parse import urlsplit
 
 import msgspec
 
-from authd import limits, services
+from authd.catalog import services
 from authd.migrations import SCHEMA as IDENTITY
+from authd.resource import limits
 from core.api.context import RequestContext
 from core.api.fault import unauthorized
 from core.auth.identity import Identity

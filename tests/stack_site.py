@@ -15,7 +15,7 @@ from botocore.serialize import create_serializer
 
 from apid.iam.app import for_stack
 from apid.iam.rules import RULES as IAM_RULES
-from authd.authority import Authority
+from authd.service import Authority
 from core.api.context import RequestContext
 from core.auth.identity import Identity
 from core.auth.policy import Policy

@@ -18,7 +18,7 @@ from apid.iam.operation import Operation
 from apid.iam.rules import CHANGE, RULES, SHOW
 from authd.accounts import numbers
 from authd.accounts.members import changed
-from authd.authority import Authority
+from authd.service import Authority
 from core.api import query_protocol
 from core.api.app import App, Dialect
 from core.api.call import Answer, Call

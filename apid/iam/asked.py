@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from authd.accounts import policies, principals
-from authd.authority import Authority
+from authd.service import Authority
 from authd.times import instant
 from core.api.query_protocol import QueryFault
 from core.auth.identity_wire import KeyReply

@@ -9,8 +9,8 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Mapping, Sequence
 
-from authd.authority import Authority
-from authd.signers import holder_of
+from authd.credential.access_keys import holder_of
+from authd.service import Authority
 from core.api.app import Authenticate
 from core.api.query_protocol import FORM, QueryFault, form_of
 from core.auth import ec2_signature

@@ -11,9 +11,9 @@ import msgspec
 from apid.iam.asked import Asked, Result, invalid, shown_time
 from apid.iam.members import named
 from apid.iam.operation import Operation, changing, listing
-from authd import credentials
 from authd.accounts.members import USER, changed
-from authd.signers import STATUS
+from authd.credential import credentials
+from authd.credential.access_keys import STATUS
 from core.errors import Refused
 from core.sql import rows
 from core.sql.rows import Row

@@ -19,9 +19,9 @@ from apid.iam.asked import (
 )
 from apid.iam.names import NAME, PATH, PATH_PREFIX, SHORT_NAME, arn
 from apid.iam.operation import Operation, changing, listing, reading
-from authd import users
 from authd.accounts import members
 from authd.accounts.members import GROUP, ROLE, USER
+from authd.identity import users
 from authd.tables.account import membership
 from core.errors import Refused
 from core.sql import rows

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.accounts import members
-from authd.authority import Authority
+from authd.service import Authority
 from authd.tables.account import (
     attachment,
     inline_policy,

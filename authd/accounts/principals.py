@@ -6,8 +6,8 @@ from collections.abc import Collection
 
 import sqlalchemy as sa
 
-from authd import users
 from authd.accounts import members
+from authd.identity import users
 from authd.tables.account import account
 from authd.tables.project import project
 from core.auth.identity_wire import PrincipalName

@@ -11,8 +11,8 @@ from typing import NamedTuple
 
 import msgspec
 
-from authd.authority import Authority
-from authd.vault import Vault
+from authd.credential.vault import Vault
+from authd.service import Authority
 from core.errors import Corrupt
 
 TOKEN_CHARS_MAX = 8192

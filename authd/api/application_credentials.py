@@ -5,10 +5,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from authd import application_credentials, grants, roles, users
-from authd.authority import Authority
-from authd.delegation import refuse_for_application_credentials
-from authd.familiar import asker_of
+from authd.assignment import grants, roles
+from authd.credential import application_credentials
+from authd.credential.delegation import refuse_for_application_credentials
+from authd.identity import users
+from authd.login.known_addresses import asker_of
+from authd.service import Authority
 from authd.times import instant, parsed
 from core.api.call import Call
 from core.api.fault import Fault, bad_request, forbidden

@@ -7,9 +7,11 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from authd import assignments, grants, groups, projects, roles, users
-from authd.assignments import Assignment, World
-from authd.authority import Authority
+from authd.assignment import assignments, grants, roles
+from authd.assignment.assignments import Assignment, World
+from authd.identity import groups, users
+from authd.resource import projects
+from authd.service import Authority
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.query import Query

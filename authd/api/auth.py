@@ -6,17 +6,20 @@ from typing import Any
 
 import msgspec
 
-from authd import catalog, factors, grants, revocations, tokens
 from authd.api import domains as domains_api
 from authd.api import projects as projects_api
-from authd.authority import Authority
-from authd.delegation import refuse_other_tokens
-from authd.methods import METHODS, Attempt, of_identity
-from authd.proof import Proof, joined
-from authd.reachable import reachable
-from authd.scope import Scope, scope_of
+from authd.assignment import grants
+from authd.assignment.available_scopes import reachable
+from authd.catalog import render as catalog_render
+from authd.credential.delegation import refuse_other_tokens
+from authd.credential.trustees import with_trust
+from authd.login import mfa_rules
+from authd.login.auth_result import Proof, joined
+from authd.login.methods import METHODS, Attempt, of_identity
+from authd.login.scope import Scope, scope_of
+from authd.service import Authority
 from authd.times import instant
-from authd.trustees import with_trust
+from authd.token import revocations, tokens
 from authd.views import Views
 from core.api.call import Answer, Call
 from core.api.fault import bad_request, not_found, unauthorized
@@ -72,7 +75,7 @@ class Auth:
         auth = call.part("auth")
         scope = scope_of(auth.get("scope"))
         proof = await self._prove(call, auth["identity"])
-        if not factors.satisfied(proof.user["options"], proof.methods):
+        if not mfa_rules.satisfied(proof.user["options"], proof.methods):
             return self._receipt(proof)
         if scope.kind == "trust":
             proof = await with_trust(self._authority, proof, scope.name.id or scope.name.name)
@@ -143,7 +146,7 @@ class Auth:
                 "issued_at": instant(identity.issued_us),
                 "expires_at": instant(identity.expires_us),
             },
-            "required_auth_methods": factors.missing(factors.rules_of(proof.user["options"])),
+            "required_auth_methods": mfa_rules.missing(mfa_rules.rules_of(proof.user["options"])),
         }
         return Answer(body, 401, ((RECEIPT, seal(key, nonce, identity, RECEIPT_PREFIX)),))
 
@@ -190,7 +193,7 @@ class Auth:
     async def catalog(self, call: Call) -> dict[str, Any]:
         """The catalog of the caller's own token."""
         async with self._database.read() as db:
-            found = await catalog.of(db, call.identity)
+            found = await catalog_render.of(db, call.identity)
         return {"catalog": found, "links": {"self": call.url("v3", "auth", "catalog")}}
 
     async def projects(self, call: Call) -> dict[str, Any]:

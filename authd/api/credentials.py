@@ -6,9 +6,11 @@ from typing import Any
 
 import msgspec
 
-from authd import credentials, projects, users
-from authd.authority import Authority
-from authd.delegation import refuse_any
+from authd.credential import credentials
+from authd.credential.delegation import refuse_any
+from authd.identity import users
+from authd.resource import projects
+from authd.service import Authority
 from core.api.call import Call
 from core.api.fault import bad_request, forbidden
 from core.api.listing import collection

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from authd import domain_options, domains
-from authd.authority import Authority
+from authd.identity import domain_options
+from authd.resource import domains
+from authd.service import Authority
 from core.api.call import Answer, Call
 from core.api.route import Route
 from core.api.schema import Shape, plain_object

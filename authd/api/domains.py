@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from authd import domains, tags
 from authd.api import immutable
-from authd.authority import Authority
+from authd.resource import domains, tags
+from authd.service import Authority
 from core.api.call import Call
 from core.api.listing import collection
 from core.api.route import Route

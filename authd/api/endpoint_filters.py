@@ -4,11 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from authd import endpoint_filters, endpoints, projects
 from authd.api import endpoints as endpoint_api
 from authd.api import projects as project_api
-from authd.authority import Authority
-from authd.endpoint_filters import ENDPOINT_LINKS, GROUP_LINKS, GROUPS
+from authd.catalog import endpoint_filters, endpoints
+from authd.catalog.endpoint_filters import ENDPOINT_LINKS, GROUP_LINKS, GROUPS
+from authd.resource import projects
+from authd.service import Authority
 from core.api.call import Call
 from core.api.fault import not_found
 from core.api.listing import collection

@@ -6,13 +6,15 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from authd import domains, federation, mapping, revocations
 from authd.api.auth import groups_of, issued
 from authd.api.domains import shown as domain_shown
 from authd.api.projects import shown as project_shown
-from authd.authority import Authority
-from authd.reachable import reachable
-from authd.scope import Scope
+from authd.assignment.available_scopes import reachable
+from authd.federation import mapping, users
+from authd.login.scope import Scope
+from authd.resource import domains
+from authd.service import Authority
+from authd.token import revocations
 from core.api.call import Answer, Call
 from core.api.fault import bad_request, conflict, not_found, unauthorized
 from core.api.listing import collection
@@ -162,7 +164,7 @@ class IdentityProviders(_Named):
         if "enabled" in call.query:
             wanted["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
-            found = await rows.matching(db, federation.PROVIDERS, **wanted)
+            found = await rows.matching(db, users.PROVIDERS, **wanted)
         return collection(call, "identity_providers", found, idp_shown)
 
     async def create(self, call: Call) -> dict[str, Any]:
@@ -178,14 +180,14 @@ class IdentityProviders(_Named):
             "authorization_ttl": given.get("authorization_ttl"),
         }
         async with self._database.write() as db:
-            if await rows.by_id(db, federation.PROVIDERS, row["id"]) is not None:
+            if await rows.by_id(db, users.PROVIDERS, row["id"]) is not None:
                 raise conflict(f"The identity provider {row['id']} exists.")
             await self._check_remote_ids(db, row)
             if row["domain_id"]:
                 await domains.get(db, row["domain_id"])
             else:
                 row["domain_id"] = await self._own_domain(db, row["id"])
-            await rows.insert(db, federation.PROVIDERS, row)
+            await rows.insert(db, users.PROVIDERS, row)
         return {IDP: idp_shown(call, row)}
 
     async def _own_domain(self, db: Connection, idp_id: str) -> str:
@@ -196,13 +198,13 @@ class IdentityProviders(_Named):
         return domain_id
 
     async def _check_remote_ids(self, db: Connection, row: Row) -> None:
-        for other in await rows.matching(db, federation.PROVIDERS):
+        for other in await rows.matching(db, users.PROVIDERS):
             if other["id"] != row["id"] and set(other["remote_ids"]) & set(row["remote_ids"]):
                 raise conflict("A remote id belongs to another identity provider.")
 
     async def show(self, call: Call) -> dict[str, Any]:
         """Show an identity provider."""
-        return {IDP: idp_shown(call, await self._one(call, federation.PROVIDERS, "idp"))}
+        return {IDP: idp_shown(call, await self._one(call, users.PROVIDERS, "idp"))}
 
     async def update(self, call: Call) -> dict[str, Any]:
         """Change an identity provider; disabling it ends the tokens that came through it."""
@@ -210,7 +212,7 @@ class IdentityProviders(_Named):
         given = without_id(call.part(IDP))
         name = call.variables["idp_id"]
         async with self._database.write() as db:
-            row = await rows.by_id(db, federation.PROVIDERS, name)
+            row = await rows.by_id(db, users.PROVIDERS, name)
             if row is None:
                 raise not_found("identity provider", name)
             if "domain_id" in given and given["domain_id"] != row["domain_id"]:
@@ -221,7 +223,7 @@ class IdentityProviders(_Named):
                 "remote_ids": given.get("remote_ids", row["remote_ids"]) or [],
             }
             await self._check_remote_ids(db, changed)
-            await rows.update(db, federation.PROVIDERS, name, changed)
+            await rows.update(db, users.PROVIDERS, name, changed)
             if row["enabled"] and not changed["enabled"]:
                 await self._revoke(db, name)
         return {IDP: idp_shown(call, changed)}
@@ -231,7 +233,7 @@ class IdentityProviders(_Named):
 
     async def delete(self, call: Call) -> None:
         """Remove an identity provider; tokens that came through it end."""
-        await self._remove(call, federation.PROVIDERS, "idp")
+        await self._remove(call, users.PROVIDERS, "idp")
         async with self._database.write() as db:
             await self._revoke(db, call.variables["idp_id"])
 
@@ -239,12 +241,12 @@ class IdentityProviders(_Named):
         """List the protocols of an identity provider."""
         call.allow()
         async with self._database.read() as db:
-            found = await rows.matching(db, federation.PROTOCOLS, idp_id=call.variables["idp_id"])
+            found = await rows.matching(db, users.PROTOCOLS, idp_id=call.variables["idp_id"])
         return collection(call, "protocols", found, protocol_shown)
 
     async def _protocol(self, db: Connection, call: Call) -> Row:
         idp_id, name = call.variables["idp_id"], call.variables["protocol_id"]
-        found = await rows.matching(db, federation.PROTOCOLS, idp_id=idp_id, id=name)
+        found = await rows.matching(db, users.PROTOCOLS, idp_id=idp_id, id=name)
         if not found:
             raise not_found("federation protocol", name)
         return found[0]
@@ -260,13 +262,13 @@ class IdentityProviders(_Named):
             "remote_id_attribute": given.get("remote_id_attribute"),
         }
         async with self._database.write() as db:
-            if await rows.by_id(db, federation.PROVIDERS, row["idp_id"]) is None:
+            if await rows.by_id(db, users.PROVIDERS, row["idp_id"]) is None:
                 raise not_found("identity provider", row["idp_id"])
             await check_mapping(db, row["mapping_id"])
             known = {"idp_id": row["idp_id"], "id": row["id"]}
-            if await rows.matching(db, federation.PROTOCOLS, **known):
+            if await rows.matching(db, users.PROTOCOLS, **known):
                 raise conflict(f"The protocol {row['id']} exists.")
-            await rows.insert(db, federation.PROTOCOLS, row)
+            await rows.insert(db, users.PROTOCOLS, row)
         return {"protocol": protocol_shown(call, row)}
 
     async def show_protocol(self, call: Call) -> dict[str, Any]:
@@ -278,7 +280,7 @@ class IdentityProviders(_Named):
     async def change(self, call: Call) -> dict[str, Any]:
         """Change a protocol."""
         call.allow()
-        table = federation.PROTOCOLS
+        table = users.PROTOCOLS
         async with self._database.write() as db:
             row = await self._protocol(db, call)
             given = without_id(call.part("protocol"))
@@ -291,7 +293,7 @@ class IdentityProviders(_Named):
     async def remove(self, call: Call) -> None:
         """Remove a protocol."""
         call.allow()
-        table = federation.PROTOCOLS
+        table = users.PROTOCOLS
         async with self._database.write() as db:
             row = await self._protocol(db, call)
             await rows.delete(db, table, table.c.id == row["id"], table.c.idp_id == row["idp_id"])
@@ -315,7 +317,7 @@ class Mappings(_Named):
         """List mappings."""
         call.allow()
         async with self._database.read() as db:
-            found = await rows.matching(db, federation.MAPPINGS)
+            found = await rows.matching(db, users.MAPPINGS)
         return collection(call, "mappings", found, mapping_shown)
 
     def _row(self, call: Call) -> Row:
@@ -333,26 +335,26 @@ class Mappings(_Named):
         call.allow()
         row = self._row(call)
         async with self._database.write() as db:
-            if await rows.by_id(db, federation.MAPPINGS, row["id"]) is not None:
+            if await rows.by_id(db, users.MAPPINGS, row["id"]) is not None:
                 raise conflict(f"The mapping {row['id']} exists.")
-            await rows.insert(db, federation.MAPPINGS, row)
+            await rows.insert(db, users.MAPPINGS, row)
         return {MAPPING: mapping_shown(call, row)}
 
     async def show(self, call: Call) -> dict[str, Any]:
         """Show a mapping."""
-        return {MAPPING: mapping_shown(call, await self._one(call, federation.MAPPINGS, MAPPING))}
+        return {MAPPING: mapping_shown(call, await self._one(call, users.MAPPINGS, MAPPING))}
 
     async def update(self, call: Call) -> dict[str, Any]:
         """Replace a mapping's rules."""
-        await self._one(call, federation.MAPPINGS, MAPPING)
+        await self._one(call, users.MAPPINGS, MAPPING)
         row = self._row(call)
         async with self._database.write() as db:
-            await rows.update(db, federation.MAPPINGS, row["id"], row)
+            await rows.update(db, users.MAPPINGS, row["id"], row)
         return {MAPPING: mapping_shown(call, row)}
 
     async def delete(self, call: Call) -> None:
         """Remove a mapping."""
-        await self._remove(call, federation.MAPPINGS, MAPPING)
+        await self._remove(call, users.MAPPINGS, MAPPING)
 
 
 class ServiceProviders(_Named):
@@ -380,7 +382,7 @@ class ServiceProviders(_Named):
         if "enabled" in call.query:
             wanted["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
-            found = await rows.matching(db, federation.SERVICES, **wanted)
+            found = await rows.matching(db, users.SERVICES, **wanted)
         return collection(call, "service_providers", found, service_shown)
 
     async def create(self, call: Call) -> dict[str, Any]:
@@ -396,28 +398,28 @@ class ServiceProviders(_Named):
             "relay_state_prefix": given.get("relay_state_prefix") or RELAY_STATE,
         }
         async with self._database.write() as db:
-            if await rows.by_id(db, federation.SERVICES, row["id"]) is not None:
+            if await rows.by_id(db, users.SERVICES, row["id"]) is not None:
                 raise conflict(f"The service provider {row['id']} exists.")
-            await rows.insert(db, federation.SERVICES, row)
+            await rows.insert(db, users.SERVICES, row)
         return {SERVICE: service_shown(call, row)}
 
     async def show(self, call: Call) -> dict[str, Any]:
         """Show a service provider."""
-        return {SERVICE: service_shown(call, await self._one(call, federation.SERVICES, SERVICE))}
+        return {SERVICE: service_shown(call, await self._one(call, users.SERVICES, SERVICE))}
 
     async def update(self, call: Call) -> dict[str, Any]:
         """Change a service provider."""
-        row = await self._one(call, federation.SERVICES, SERVICE)
+        row = await self._one(call, users.SERVICES, SERVICE)
         given = without_id(call.part(SERVICE))
         if "relay_state_prefix" in given:
             given["relay_state_prefix"] = given["relay_state_prefix"] or RELAY_STATE
         async with self._database.write() as db:
-            await rows.update(db, federation.SERVICES, row["id"], given)
+            await rows.update(db, users.SERVICES, row["id"], given)
         return {SERVICE: service_shown(call, {**row, **given})}
 
     async def delete(self, call: Call) -> None:
         """Remove a service provider."""
-        await self._remove(call, federation.SERVICES, SERVICE)
+        await self._remove(call, users.SERVICES, SERVICE)
 
 
 class FederatedLogin:
@@ -443,7 +445,7 @@ class FederatedLogin:
             raise unauthorized()
         idp_id, protocol_id = call.variables["idp_id"], call.variables["protocol_id"]
         claims = await self._authority.oidc.claims(idp_id, token.strip())
-        proof = await federation.prove(self._authority, idp_id, protocol_id, claims)
+        proof = await users.prove(self._authority, idp_id, protocol_id, claims)
         return await issued(self._authority, call, proof, Scope("unscoped"))
 
     async def projects(self, call: Call) -> dict[str, Any]:
@@ -463,7 +465,7 @@ class FederatedLogin:
 
 async def check_mapping(db: Connection, mapping_id: str) -> None:
     """A protocol's mapping is there. Raises Fault 400."""
-    if await rows.by_id(db, federation.MAPPINGS, mapping_id) is None:
+    if await rows.by_id(db, users.MAPPINGS, mapping_id) is None:
         raise bad_request(f"Could not find mapping: {mapping_id}.")
 
 

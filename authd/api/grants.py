@@ -8,9 +8,12 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from authd import application_credentials, domains, grants, groups, projects, roles, users
 from authd.api import roles as role_api
-from authd.authority import Authority
+from authd.assignment import grants, roles
+from authd.credential import application_credentials
+from authd.identity import groups, users
+from authd.resource import domains, projects
+from authd.service import Authority
 from core.api.call import Call
 from core.api.fault import bad_request, forbidden
 from core.api.listing import collection

@@ -5,10 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from authd import application_credentials, domains, groups, powers, users
 from authd.api import users as user_api
 from authd.api.projects import own_domain
-from authd.authority import Authority
+from authd.assignment import escalation
+from authd.credential import application_credentials
+from authd.identity import groups, users
+from authd.resource import domains
+from authd.service import Authority
 from core.api.call import Call
 from core.api.fault import bad_request, not_found
 from core.api.listing import collection
@@ -118,7 +121,7 @@ class Groups:
         async with self._database.write() as db:
             row = await groups.get(db, call.variables["group_id"])
             call.allow(group=policy_target(row))
-            await powers.check_group(db, call, row)
+            await escalation.check_group(db, call, row)
             if "domain_id" in given and given["domain_id"] != row["domain_id"]:
                 raise bad_request("Cannot change Domain ID.")
             if "description" in known:
@@ -134,7 +137,7 @@ class Groups:
         async with self._database.write() as db:
             row = await groups.get(db, call.variables["group_id"])
             call.allow(group=policy_target(row))
-            await powers.check_group(db, call, row)
+            await escalation.check_group(db, call, row)
             members = await groups.member_ids(db, row["id"])
             await groups.delete(db, row, self._authority.now_us())
             await self._forget(db, members)
@@ -162,8 +165,8 @@ class Groups:
         user = await users.get(db, call.variables["user_id"])
         call.allow(group=policy_target(group), user=user_api.policy_target(user))
         if change:
-            await powers.check_group(db, call, group)
-            await powers.check_user(db, call, user)
+            await escalation.check_group(db, call, group)
+            await escalation.check_user(db, call, user)
         return group["id"], user["id"]
 
     async def add(self, call: Call) -> None:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from authd import roles
-from authd.authority import Authority
+from authd.assignment import roles
+from authd.service import Authority
 from core.api.call import Call
 from core.api.fault import not_found
 from core.api.route import Route

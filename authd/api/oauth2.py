@@ -11,9 +11,10 @@ import binascii
 from typing import Any
 from urllib.parse import parse_qsl, unquote
 
-from authd import methods, tokens
-from authd.authority import Authority
-from authd.scope import Scope
+from authd.login import methods
+from authd.login.scope import Scope
+from authd.service import Authority
+from authd.token import tokens
 from core.api.call import Answer, Call
 from core.api.fault import Fault
 from core.api.route import PUBLIC, Route

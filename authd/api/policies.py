@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from authd import endpoints, policies, regions, services
 from authd.api import endpoints as endpoint_api
-from authd.authority import Authority
-from authd.policies import Place
+from authd.catalog import endpoints, policies, regions, services
+from authd.catalog.policies import Place
+from authd.service import Authority
 from core.api.call import Call
 from core.api.fault import not_found
 from core.api.listing import collection

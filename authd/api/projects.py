@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from authd import domains, powers, projects, tags
 from authd.api import immutable
-from authd.authority import Authority
+from authd.assignment import escalation
+from authd.resource import domains, projects, tags
+from authd.service import Authority
 from core.api.call import Call
 from core.api.fault import bad_request, forbidden
 from core.api.listing import collection
@@ -174,7 +175,7 @@ class Projects:
             row = await projects.get(db, call.variables["project_id"])
             call.allow(project=policy_target(row))
             if given.get("enabled") is False:
-                await powers.check_project(db, call, row)
+                await escalation.check_project(db, call, row)
             immutable.check_update("project", row, given)
             check_fixed(row, given)
             if "description" in known:
@@ -197,7 +198,7 @@ class Projects:
         async with self._database.write() as db:
             row = await projects.get(db, call.variables["project_id"])
             call.allow(project=policy_target(row))
-            await powers.check_project(db, call, row)
+            await escalation.check_project(db, call, row)
             immutable.check_delete("project", row)
             if row["is_domain"]:
                 await domains.delete(db, row, self._authority.now_us())

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from authd import regions
-from authd.authority import Authority
+from authd.catalog import regions
+from authd.service import Authority
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.listing import collection

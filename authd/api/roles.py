@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from authd import domains, roles
 from authd.api import immutable
-from authd.authority import Authority
+from authd.assignment import roles
+from authd.resource import domains
+from authd.service import Authority
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.listing import collection

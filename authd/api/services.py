@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from authd import services
-from authd.authority import Authority
+from authd.catalog import services
+from authd.service import Authority
 from core.api.call import Call
 from core.api.listing import collection
 from core.api.route import Route

@@ -10,9 +10,9 @@ import base64
 import binascii
 from typing import Any
 
-from authd import tokens
-from authd.authority import Authority
-from authd.signers import signer_of
+from authd.credential.access_keys import signer_of
+from authd.service import Authority
+from authd.token import tokens
 from core.api.call import Answer, Call
 from core.api.fault import bad_request, unauthorized
 from core.api.route import Route

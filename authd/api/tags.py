@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from authd import projects, tags
 from authd.api import immutable
 from authd.api.projects import policy_target
-from authd.authority import Authority
+from authd.resource import projects, tags
+from authd.service import Authority
 from core.api.call import Answer, Call
 from core.api.fault import bad_request, not_found
 from core.api.route import Route

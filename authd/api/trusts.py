@@ -5,11 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Any
 
-from authd import grants, projects, redelegation, trusts, users
 from authd.api import roles as role_api
 from authd.api.application_credentials import role_of, time_of
-from authd.authority import Authority
-from authd.delegation import refuse_for_trusts, refuse_other_trusts
+from authd.assignment import grants
+from authd.credential import redelegation, trusts
+from authd.credential.delegation import refuse_for_trusts, refuse_other_trusts
+from authd.identity import users
+from authd.resource import projects
+from authd.service import Authority
 from authd.times import instant_or_none
 from core.api.call import Call
 from core.api.fault import forbidden, not_found

@@ -6,13 +6,17 @@ import operator
 from collections.abc import Callable
 from typing import Any
 
-from authd import domains, logins, password_rules, powers, projects, tags, trusts, users
 from authd.api import projects as project_api
 from authd.api.projects import own_domain
-from authd.authority import Authority
-from authd.delegation import refuse_any
-from authd.familiar import Asker, asker_of
-from authd.reachable import reachable
+from authd.assignment import escalation
+from authd.assignment.available_scopes import reachable
+from authd.credential import trusts
+from authd.credential.delegation import refuse_any
+from authd.identity import password_rules, users
+from authd.login import logins
+from authd.login.known_addresses import Asker, asker_of
+from authd.resource import domains, projects, tags
+from authd.service import Authority
 from authd.times import instant_or_none, parsed
 from core.api.call import Call
 from core.api.fault import bad_request, unauthorized
@@ -198,11 +202,11 @@ class Users:
         async with self._database.read() as db:
             row = await self._get(db, call)
             call.allow(user=policy_target(row))
-            await powers.check_user(db, call, row)
+            await escalation.check_user(db, call, row)
         hashed = await self._hash(call, given)
         async with self._database.write() as db:
             row = await self._get(db, call)
-            await powers.check_user(db, call, row)  # again: somebody may have given them more
+            await escalation.check_user(db, call, row)  # again: somebody may have given them more
             if "domain_id" in given and given["domain_id"] != row["domain_id"]:
                 raise bad_request("Cannot change Domain ID.")
             if "options" in known:
@@ -221,7 +225,7 @@ class Users:
         async with self._database.write() as db:
             row = await self._get(db, call)
             call.allow(user=policy_target(row))
-            await powers.check_user(db, call, row)
+            await escalation.check_user(db, call, row)
             await users.delete(db, row, self._authority.now_us())
 
     async def change_password(self, call: Call) -> None:

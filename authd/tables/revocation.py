@@ -14,6 +14,6 @@ revocation = sa.Table(
     text_column("kind", 32),
     text_column("key", 255),
     time_column("until_us"),
-    text_column("whole", 128, index=True),  # see authd/revocations.py; empty for most
+    text_column("whole", 128, index=True),  # see authd/token/revocations.py; empty for most
     sqlite_autoincrement=True,
 )

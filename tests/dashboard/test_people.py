@@ -9,7 +9,8 @@ from collections.abc import Iterator
 import pytest
 import yaml
 
-from authd import grants, roles, users
+from authd.assignment import grants, roles
+from authd.identity import users
 from dashboard.people import grants_of, roles_of
 from dashboard.projects import RESOURCES, Limit, heading
 from store.record import Draft, ObjectName

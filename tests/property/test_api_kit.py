@@ -7,7 +7,7 @@ from typing import Any
 from hypothesis import given
 from hypothesis import strategies as st
 
-from authd.scope import scope_of
+from authd.login.scope import scope_of
 from core.api import schema
 from core.api.app import decode_body
 from core.api.fault import Fault

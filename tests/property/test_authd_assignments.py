@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from authd.assignments import Assignment, World, effective
+from authd.assignment.assignments import Assignment, World, effective
 
 USERS, GROUPS, PROJECTS, ROLES = ("u1", "u2"), ("g1", "g2"), ("p1", "p2"), ("r1", "r2", "r3", "r4")
 GRANTS = st.lists(

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import event, given
 from hypothesis import strategies as st
 
-from authd.mapping import check_rules, claims_of, map_claims
+from authd.federation.mapping import check_rules, claims_of, map_claims
 from core.api.fault import Fault
 
 TEXT = st.text(st.characters(exclude_characters="\0", codec="utf-8"), max_size=12)

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from authd import password_rules
+from authd.identity import password_rules
 from authd.settings import Settings
 from core.api.fault import Fault
 

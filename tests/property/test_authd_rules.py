@@ -8,7 +8,8 @@ import pytest
 from hypothesis import assume, given
 from hypothesis import strategies as st
 
-from authd import delegation, limit_models, redelegation, tags
+from authd.credential import delegation, redelegation
+from authd.resource import limit_models, tags
 from core.api.fault import Fault
 from core.auth.identity import Identity
 

@@ -12,7 +12,7 @@ import msgspec
 import pytest
 
 import apid.basic
-from authd.doors import door
+from authd.authentication import door
 from core.api.fault import Fault
 from core.auth.identity import Identity
 from core.errors import Unavailable

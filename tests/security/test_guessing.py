@@ -12,11 +12,11 @@ import msgspec
 import pytest
 
 from authd import settings
-from authd.familiar import Asker, Familiar, asker_of
-from authd.passcodes import TRIES, WAIT_US
-from authd.password import WORKERS, Hasher
-from authd.totp import STEP_S, passcode
-from authd.turns import WAITING_MAX, Turns
+from authd.identity.password import WORKERS, Hasher
+from authd.login.fair_queue import WAITING_MAX, Turns
+from authd.login.known_addresses import Asker, Familiar, asker_of
+from authd.login.passcodes import TRIES, WAIT_US
+from authd.login.totp import STEP_S, passcode
 from core.api.fault import Fault
 from core.real import RealEnv
 from tests.identity_site import IdentitySite, Reply
@@ -135,7 +135,7 @@ def test_a_code_counts_once_after_a_restart_too(site: IdentitySite, tmp_path: Pa
 
 def test_no_other_door_leaves_out_the_second_factor(site: IdentitySite) -> None:
     """Neither Swift's own log-in, nor OAuth 2.0, nor a receipt that forgets what it was given for."""
-    from authd.lookups import LookUps
+    from authd.token.lookups import LookUps
     from core.auth.identity_wire import LoginCall
 
     user = Careful(site)

@@ -15,8 +15,9 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
-from authd import credentials, revocations, trusts
+from authd.credential import credentials, trusts
 from authd.tables.revocation import revocation
+from authd.token import revocations
 from computed import servers, tidying
 from computed.pattern import Pattern
 from core.api.fault import Fault

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from apid import basic
-from authd.doors import door
+from authd.authentication import door
 from core.api.fault import Fault
 from core.auth.authenticator import Authenticator
 from core.auth.revocation import RevocationList

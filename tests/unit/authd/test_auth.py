@@ -6,7 +6,7 @@ import base64
 
 import sqlalchemy as sa
 
-from authd.totp import STEP_S, passcode
+from authd.login.totp import STEP_S, passcode
 from tests.identity_site import ADMIN_PASSWORD, ADMIN_PROJECT, DEMO_PASSWORD, IdentitySite, Reply
 
 US = 1_000_000

@@ -7,7 +7,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from authd import credentials
+from authd.credential import credentials
 from tests.identity_site import IdentitySite
 
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from authd import revocations
 from authd.accounts import members, numbers
-from authd.followers import Followers
-from authd.lookups import LookUps
+from authd.token import revocations
+from authd.token.lookups import LookUps
+from authd.token.revocation_feed import Followers
 from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import PrincipalName
 from core.auth.keyring import Keyring

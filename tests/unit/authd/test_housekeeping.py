@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from authd import housekeeping, revocations
+from authd import purge
+from authd.token import revocations
 from core.auth.identity_wire import REVOCATION_KEPT_US
 from tests.identity_site import DEMO_PASSWORD, IdentitySite
 
@@ -17,7 +18,7 @@ def test_revocations_go_when_their_tokens_have_expired(fresh: IdentitySite) -> N
     assert (
         fresh.admin("DELETE", "/v3/auth/tokens", headers={"X-Subject-Token": young}).status == 204
     )
-    gone = fresh.run(housekeeping.tidy(fresh.authority))
+    gone = fresh.run(purge.tidy(fresh.authority))
     assert gone >= 1
     assert fresh.call("GET", "/v3/auth/catalog", token=young).status == 401
 
@@ -26,4 +27,4 @@ def test_revocations_go_when_their_tokens_have_expired(fresh: IdentitySite) -> N
             return len(await revocations.after(db, 0))
 
     assert fresh.run(left()) == 1
-    assert fresh.run(housekeeping.tidy(fresh.authority)) == 0
+    assert fresh.run(purge.tidy(fresh.authority)) == 0

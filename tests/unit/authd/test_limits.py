@@ -7,7 +7,8 @@ from typing import Any
 
 import pytest
 
-from authd import limit_models, settings
+from authd import settings
+from authd.resource import limit_models
 from core.api.fault import Fault
 from core.errors import Corrupt
 from tests.identity_site import IdentitySite, Reply

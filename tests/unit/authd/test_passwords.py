@@ -210,7 +210,7 @@ def test_the_inactive_count_as_disabled(make: Make) -> None:
     free = {"user": {"enabled": True}}
 
     async def enable() -> None:
-        from authd import users
+        from authd.identity import users
 
         async with site.database.write() as db:
             row = await users.get(db, user["id"])

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from authd import tags
+from authd.resource import tags
 from tests.identity_site import IdentitySite
 
 

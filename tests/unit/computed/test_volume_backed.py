@@ -7,7 +7,8 @@ import json
 
 import pytest
 
-from authd import limits, services
+from authd.catalog import services
+from authd.resource import limits
 from computed import servers
 from computed.fake import Machine
 from core.sql import rows

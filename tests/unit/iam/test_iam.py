@@ -8,7 +8,7 @@ from urllib.parse import unquote
 
 import pytest
 
-from authd.signers import holder_of, signer_of
+from authd.credential.access_keys import holder_of, signer_of
 from tests.iam_site import IamSite, Key, document_of
 
 READ = document_of(Action="s3:GetObject")

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from authd import domains, projects
+from authd.resource import domains, projects
 from core.sql import rows
 from meterd import tables
 from meterd.alarms.evaluator import Evaluator

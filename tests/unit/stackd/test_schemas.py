@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from authd.signers import holder_of
+from authd.credential.access_keys import holder_of
 from core.sql import rows
 from stackd.fault import TemplateFault
 from stackd.functions import UNKNOWN

@@ -1,0 +1,1 @@
+"""Roles, role assignments and the scopes that they grant."""

@@ -1,0 +1,1 @@
+"""The service catalog: regions, services and endpoints."""

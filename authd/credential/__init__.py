@@ -1,0 +1,1 @@
+"""Credentials: access keys, application credentials and trusts."""

@@ -1,0 +1,1 @@
+"""Federated login: identity providers, mappings and shadow users."""

@@ -1,0 +1,1 @@
+"""Authentication methods, lockout and rate limits for login."""

@@ -1,0 +1,42 @@
+"""What every part of the identity service works with: clock, database, policy, keys, settings."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from authd.credential.vault import Vault
+from authd.federation.oidc import OpenIdConnect
+from authd.identity.password import Hasher
+from authd.login.known_addresses import Familiar
+from authd.settings import Settings
+from core.auth.keyring import Keyring
+from core.auth.policy import Policy
+from core.auth.revocation import RevocationList
+from core.env import Env
+from core.sql.database import Database
+
+TOKEN_LIFE_S = 3600
+TREE_DEPTH_MAX = 5
+
+
+class Authority(NamedTuple):
+    """The composition of one identity service."""
+
+    env: Env
+    database: Database
+    policy: Policy
+    keyring: Keyring
+    hasher: Hasher
+    revoked: RevocationList
+    vault: Vault
+    familiar: Familiar
+    oidc: OpenIdConnect
+    settings: Settings = Settings()
+
+    def now_us(self) -> int:
+        """Microseconds since 1970 UTC, by the clock that all API processes share."""
+        return self.database.now_us(self.env.wall_us())
+
+    def new_id(self) -> str:
+        """A random id: a UUID without dashes."""
+        return self.env.random_bytes(16).hex()

@@ -1,0 +1,1 @@
+"""Token issue, validation and revocation."""
