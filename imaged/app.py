@@ -30,9 +30,9 @@ from imaged.api.metadefs import Namespaces
 from imaged.api.schemas import Schemas
 from imaged.api.tasks import Tasks
 from imaged.content import Contents
-from imaged.library import Library
 from imaged.migrations import SCHEMA
 from imaged.rules import RULES
+from imaged.service import Library
 from imaged.worker import worker_of
 from volume.contract import Volumes
 

@@ -17,7 +17,7 @@ from functools import partial
 from typing import NamedTuple
 
 from core.errors import NotFound, Refused
-from imaged.library import Library
+from imaged.service import Library
 from volume.contract import BLOCK_BYTES, BLOCK_STORAGE, Disk, Extent
 
 PIECE_BYTES = 4 << 20

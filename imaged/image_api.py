@@ -19,14 +19,15 @@ from core.errors import Conflict, Refused
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import about, images, limits, locations, quota, registry, states
+from imaged import access, limits, locations, quota, states
 from imaged.attributes import UUID
 from imaged.content import Digests
-from imaged.images import Seen
-from imaged.intake import columns
-from imaged.library import Library
+from imaged.db import images, registry
+from imaged.db.images import Seen
+from imaged.ingest.upload import columns
 from imaged.locations import Location
 from imaged.patch import Change
+from imaged.service import Library
 
 __all__ = ["Image", "ImageAPI", "Location"]
 
@@ -59,11 +60,11 @@ class ImageAPI:
         asked = context.under(self._library.policy, "get_image")
         with refusals():
             found = await self._find(db, asked, image)
-            about.allow(asked, found)
+            access.allow(asked, found)
         return self._shown(asked, found.row)
 
     async def _find(self, db: Connection, context: RequestContext, image: str) -> Seen:
-        everything = about.sees_everything(context)
+        everything = access.sees_everything(context)
         if re.fullmatch(UUID, image):
             # never a name: anybody may give an image that of a deleted one's id
             return await images.find(db, context.identity, image.lower(), everything=everything)
@@ -80,7 +81,7 @@ class ImageAPI:
         readable = {
             name: value
             for name, value in row["properties"].items()
-            if about.may_touch(self._library, context, "read", name)
+            if access.may_touch(self._library, context, "read", name)
         }
         given = {
             name: row[name]
@@ -142,7 +143,7 @@ class ImageAPI:
         changes = [Change("add", name, value) for name, value in properties.items()]
         with refusals():
             found = await self._find(db, asked, image_id)
-            about.allow(asked, found)
+            access.allow(asked, found)
             await registry.change(db, self._library, asked, found, changes)
 
     async def delete(self, db: Connection, image_id: str) -> None:

@@ -13,7 +13,8 @@ from core.api.context import RequestContext
 from core.auth.service_token import PROJECT_ID, is_service
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import images, quota
+from imaged import quota
+from imaged.db import images
 
 TYPE = "image"
 OF_PROJECT_MAX = 10_000

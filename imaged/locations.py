@@ -23,12 +23,13 @@ from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import images, limits, quota, states, tasks, work
+from imaged import job_queue, limits, quota, states
 from imaged.content import HASH_ALGORITHM, SCHEME, Contents, location, raw_volume
-from imaged.conversion import INSTALL, installed
+from imaged.db import images, tasks
 from imaged.formats.detect import CONVERTED, bootable
-from imaged.intake import EMPTY
-from imaged.library import STORE, Library
+from imaged.ingest.conversion import INSTALL, installed
+from imaged.ingest.upload import EMPTY
+from imaged.service import STORE, Library
 
 log = logging.getLogger("ringstack.imaged")
 
@@ -87,7 +88,9 @@ async def begin(
     await rows.insert(db, tasks.TABLE, {**task, "image_id": row["id"]})
     await images.move(db, row, states.IMPORTING, now_us, task_id=task["id"])
     asked = {"task_id": task["id"], "url": source.url, "waits": validation is not None}
-    await work.add(db, library, work.job(library, work.ADOPT, row["id"], row["owner"], **asked))
+    await job_queue.add(
+        db, library, job_queue.job(library, job_queue.ADOPT, row["id"], row["owner"], **asked)
+    )
 
 
 async def adopt(library: Library, job: Row) -> Finish:
@@ -99,10 +102,10 @@ async def adopt(library: Library, job: Row) -> Finish:
         row = await images.get(db, job["subject_id"])
         if row is None:
             raise images.absent(job["subject_id"])
-        await work.discard(db, library, row["volume_id"])  # of an attempt before
+        await job_queue.discard(db, library, row["volume_id"])  # of an attempt before
         volume_id = library.new_volume_id()
         await rows.update(db, images.TABLE, row["id"], {"volume_id": volume_id})
-    async with work.leaving_nothing(library, volume_id):
+    async with job_queue.leaving_nothing(library, volume_id):
         size = await contents.adopt(volume_id, source.volume_id, source.snapshot_id)
 
     async def finish(db: Connection) -> None:
@@ -118,7 +121,9 @@ async def adopt(library: Library, job: Row) -> Finish:
         known = {"size": size, "virtual_size": size, "os_hash_algo": HASH_ALGORITHM}
         await images.change(db, now, library.now_us(), status=status, task_id=None, **known)
         await rows.update(db, tasks.TABLE, task["task_id"], {"status": states.PROCESSING})
-        await work.add(db, library, work.job(library, work.HASH, row["id"], row["owner"]))
+        await job_queue.add(
+            db, library, job_queue.job(library, job_queue.HASH, row["id"], row["owner"])
+        )
         await library.callbacks.notify(db, "image", Event.AFTER_UPDATE, [row["id"]])
 
     return finish
@@ -131,7 +136,7 @@ async def on_adopt_failure(library: Library, db: Connection, job: Row, reason: s
     await tasks.finish(db, job["parameters"]["task_id"], now_us, message=reason)
     row = await images.get(db, job["subject_id"])
     if row is not None:
-        await work.discard(db, library, row["volume_id"])
+        await job_queue.discard(db, library, row["volume_id"])
         await images.change(db, row, now_us, status=states.KILLED, task_id=None, **EMPTY)
         await library.callbacks.notify(db, "image", Event.AFTER_UPDATE, [row["id"]])
 
@@ -139,7 +144,9 @@ async def on_adopt_failure(library: Library, db: Connection, job: Row, reason: s
 async def want_boot_form(db: Connection, library: Library, row: Row) -> None:
     """Have an active image made into a form that volumes begin from."""
     await rows.update(db, images.TABLE, row["id"], {"boot_form": states.WANTED})
-    await work.add(db, library, work.job(library, work.CONVERT, row["id"], row["owner"]))
+    await job_queue.add(
+        db, library, job_queue.job(library, job_queue.CONVERT, row["id"], row["owner"])
+    )
 
 
 async def with_boot_form(library: Library, row: Row) -> Row:

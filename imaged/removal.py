@@ -6,9 +6,9 @@ from core.jobs.worker import Finish
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import images, registry, tasks
 from imaged.content import Contents
-from imaged.library import Library
+from imaged.db import images, registry, tasks
+from imaged.service import Library
 
 
 async def remove(library: Library, job: Row) -> Finish:

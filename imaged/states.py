@@ -1,6 +1,6 @@
 """States of an image and of a task: which may follow which. Pure.
 
-The states are those of the Image API. One between two others is left by a job (`imaged.work`).
+The states are those of the Image API. One between two others is left by a job (`imaged.job_queue`).
 """
 
 from __future__ import annotations

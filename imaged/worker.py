@@ -9,12 +9,15 @@ from core.jobs.worker import Finish, JobHandler, Worker
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import hashing, images, importing, intake, locations, removal, states, tasks, work
+from imaged import job_queue, locations, removal, states
 from imaged.content import Contents
-from imaged.conversion import Converter
-from imaged.importing import Importer
-from imaged.intake import Intake
-from imaged.library import Library
+from imaged.db import images, tasks
+from imaged.ingest import hashing, upload
+from imaged.ingest import importer as importing
+from imaged.ingest.conversion import Converter
+from imaged.ingest.importer import Importer
+from imaged.ingest.upload import Intake
+from imaged.service import Library
 
 SIDE_BY_SIDE = 8  # half of it for one project
 
@@ -23,7 +26,7 @@ def worker_of(library: Library) -> tuple[Worker[Library], Intake]:
     """One process's share of the work, and the intake of requests, which are attempts as well."""
     handlers: dict[str, JobHandler[Library]] = {}
     worker = Worker(
-        library, work.JOBS, handlers, tidy=tasks.forget_expired, side_by_side=SIDE_BY_SIDE
+        library, job_queue.JOBS, handlers, tidy=tasks.forget_expired, side_by_side=SIDE_BY_SIDE
     )
     contents = Contents(library)
     taken = Intake(library, contents, worker)
@@ -35,13 +38,13 @@ def worker_of(library: Library) -> tuple[Worker[Library], Intake]:
         return await _convert(library, converter, job)
 
     handlers |= {
-        work.INTAKE: JobHandler(intake.abandoned),
-        work.IMPORT: JobHandler(importer.perform, importing.on_failure),
-        work.ADOPT: JobHandler(locations.adopt, locations.on_adopt_failure),
-        work.CONVERT: JobHandler(convert, on_convert_failure),
-        work.HASH: JobHandler(hashing.hash_contents, hashing.on_failure),
-        work.REMOVE: JobHandler(removal.remove),
-        work.DISCARD: JobHandler(removal.discard),
+        job_queue.INTAKE: JobHandler(upload.abandoned),
+        job_queue.IMPORT: JobHandler(importer.perform, importing.on_failure),
+        job_queue.ADOPT: JobHandler(locations.adopt, locations.on_adopt_failure),
+        job_queue.CONVERT: JobHandler(convert, on_convert_failure),
+        job_queue.HASH: JobHandler(hashing.hash_contents, hashing.on_failure),
+        job_queue.REMOVE: JobHandler(removal.remove),
+        job_queue.DISCARD: JobHandler(removal.discard),
     }
     return worker, taken
 

@@ -31,9 +31,9 @@ from core.http.server import Request
 from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import migrate
-from imaged import images
 from imaged.app import make_service, open_library
 from imaged.content import Contents
+from imaged.db import images
 from imaged.image_api import ImageAPI
 from tests.databases import opened
 from tests.ending import end_all

@@ -28,10 +28,11 @@ from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import images, work
+from imaged import job_queue
 from imaged.app import make_service, open_library
+from imaged.db import images
 from imaged.image_api import Image, ImageAPI
-from imaged.library import Library
+from imaged.service import Library
 from networkd import ports
 from networkd.port_api import Binding, Port, PortAPI
 from networkd.tables import network as network_tables
@@ -175,7 +176,7 @@ class Images(Below):
         made = make_service(self.library, authenticate, ADDRESS)
         self.app, self.worker = made.app, made.worker
         # a gigabyte of zeros takes seconds, and is the subject of the image service's own tests
-        self.worker._handlers[work.HASH] = JobHandler(nothing_to_do)  # type: ignore[index]
+        self.worker._handlers[job_queue.HASH] = JobHandler(nothing_to_do)  # type: ignore[index]
 
     def add(self, image_id: str, **attributes: Any) -> None:
         """An active image that everybody may use; `owner` may be another project."""

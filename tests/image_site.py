@@ -24,9 +24,9 @@ from core.jobs.worker import Worker
 from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import Database, migrate
-from imaged import images
 from imaged.app import make_service, open_library
-from imaged.library import Library
+from imaged.db import images
+from imaged.service import Library
 from imaged.settings import FILE
 from tests.databases import opened
 from tests.ending import end_all

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import sqlalchemy as sa
 
 import blockd.work
-import imaged.work
+import imaged.job_queue
 from blockd import attachments, backups, snapshots, volumes
 from blockd.service import Service as BlockService
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
@@ -29,11 +29,11 @@ from core.jobs.queue import Job, Requester
 from core.sql import rows
 from core.sql.database import Connection, after_commit
 from core.sql.rows import Row
-from imaged import images
-from imaged.library import Library
+from imaged.db import images
+from imaged.service import Library
 from networkd import ports
 
-QUEUES = (servers.JOBS, blockd.work.JOBS, imaged.work.JOBS)
+QUEUES = (servers.JOBS, blockd.work.JOBS, imaged.job_queue.JOBS)
 DELETE_S = 3600
 
 
@@ -164,7 +164,7 @@ async def remove_position(services: Services, about: Row) -> None:
 async def remove_image_data(services: Services, about: Row) -> None:
     """A volume that was an image's, by the job that asks whether one has it."""
     async with services.write(about["id"]) as db:
-        await imaged.work.discard(db, services.images, about["id"].removesuffix("-raw"))
+        await imaged.job_queue.discard(db, services.images, about["id"].removesuffix("-raw"))
 
 
 async def end_image(services: Services, about: Row) -> None:
@@ -173,11 +173,11 @@ async def end_image(services: Services, about: Row) -> None:
         row = await rows.by_id(db, images.TABLE, about["id"])
         if row is None or row["status"] != about["status"]:
             return
-        kind = imaged.work.REMOVE if row["status"] == "deleted" else imaged.work.INTAKE
-        job = imaged.work.job(
+        kind = imaged.job_queue.REMOVE if row["status"] == "deleted" else imaged.job_queue.INTAKE
+        job = imaged.job_queue.job(
             services.images, kind, row["id"], row["owner"], volume_id=row["volume_id"]
         )
-        await imaged.work.add(db, services.images, job)
+        await imaged.job_queue.add(db, services.images, job)
 
 
 async def show_port(services: Services, about: Row) -> None:

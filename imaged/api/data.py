@@ -10,11 +10,11 @@ from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
 from core.sql.rows import Row
-from imaged import about, limits, quota, states
+from imaged import access, limits, quota, states
 from imaged.api.body import kind
 from imaged.content import Contents
-from imaged.intake import Claim, Intake
-from imaged.library import STORE, Library
+from imaged.ingest.upload import Claim, Intake
+from imaged.service import STORE, Library
 
 OCTETS = "application/octet-stream"
 RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
@@ -101,7 +101,7 @@ class Data:
         if kind(call) != OCTETS:
             raise Fault(415, f"Content type must be {OCTETS}")
         async with self._library.database.write() as db:
-            found = await about.open_image(call, db)
+            found = await access.open_image(call, db)
             if found.row["status"] != states.QUEUED:
                 states.check_move(found.row["status"], status)
                 raise conflict(f"Image {found.row['id']} has bytes already.")
@@ -113,17 +113,17 @@ class Data:
     async def download(self, call: Call) -> Answer:
         """The bytes, or a run of them; 204 as long as there are none."""
         async with self._library.database.read() as db:
-            found = await about.seen(call, db)
+            found = await access.seen(call, db)
         row = found.row
         deactivated = row["status"] == states.DEACTIVATED
-        if deactivated and not about.is_admin(call):
+        if deactivated and not access.is_admin(call):
             raise forbidden(
                 "The requested image has been deactivated. Image data download is forbidden."
             )
-        about.allow(call, found)
+        access.allow(call, found)
         prefer = call.query.get("prefer")
         if prefer:
-            about.allow(call, found, "download_from_store")
+            access.allow(call, found, "download_from_store")
             for store in prefer.split(","):
                 if store.strip() not in {STORE, ""}:
                     raise bad_request(f"Store '{store.strip()[:80]}' is not configured.")

@@ -9,11 +9,11 @@ from core.api.fault import Fault, bad_request, forbidden
 from core.api.route import Route
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import metadefs
 from imaged.api.metadefs import checked, object_shown, open_namespace
-from imaged.library import Library
-from imaged.metadef_schemas import CHECK_ATTRIBUTE, CHECK_OBJECT, CHECK_TAG, CHECK_TAGS
-from imaged.metadefs import DEFINITIONS, OBJECT, PROPERTY, TAG
+from imaged.metadefs import db as metadefs_db
+from imaged.metadefs.db import DEFINITIONS, OBJECT, PROPERTY, TAG
+from imaged.metadefs.schemas import CHECK_ATTRIBUTE, CHECK_OBJECT, CHECK_TAG, CHECK_TAGS
+from imaged.service import Library
 
 TOP = "/v2/metadefs/namespaces/{namespace}"
 
@@ -28,12 +28,12 @@ class Definitions:
     async def _listed(self, call: Call, kind: str) -> tuple[Row, list[Row]]:
         async with self._database.read() as db:
             within = await open_namespace(call, db)
-            return within, await metadefs.defined(db, within["id"], kind)
+            return within, await metadefs_db.defined(db, within["id"], kind)
 
     async def _shown(self, call: Call, kind: str, name: str) -> tuple[Row, Row]:
         async with self._database.read() as db:
             within = await open_namespace(call, db)
-            return within, await metadefs.definition(db, within, kind, name)
+            return within, await metadefs_db.definition(db, within, kind, name)
 
     async def _made(self, call: Call, kind: str, body: dict[str, Any]) -> tuple[Row, Row]:
         async with self._database.write() as db:
@@ -41,10 +41,10 @@ class Definitions:
             return within, await self._add(db, within, kind, body)
 
     async def _add(self, db: Connection, within: Row, kind: str, body: dict[str, Any]) -> Row:
-        row = metadefs.new_definition(
+        row = metadefs_db.new_definition(
             self._library.new_id(), within, kind, body, self._library.now_us()
         )
-        await metadefs.define(db, within, row)
+        await metadefs_db.define(db, within, row)
         return row
 
     async def _remade(
@@ -52,21 +52,21 @@ class Definitions:
     ) -> tuple[Row, Row]:
         async with self._database.write() as db:
             within = await open_namespace(call, db)
-            old = await metadefs.definition(db, within, kind, name)
-            return within, await metadefs.redefine(db, within, old, body, self._library.now_us())
+            old = await metadefs_db.definition(db, within, kind, name)
+            return within, await metadefs_db.redefine(db, within, old, body, self._library.now_us())
 
     async def _removed(self, call: Call, kind: str, name: str) -> None:
         async with self._database.write() as db:
             within = await open_namespace(call, db)
             _check_open(within)
-            row = await metadefs.definition(db, within, kind, name)
-            await metadefs.undefine(db, DEFINITIONS.c.id == row["id"])
+            row = await metadefs_db.definition(db, within, kind, name)
+            await metadefs_db.undefine(db, DEFINITIONS.c.id == row["id"])
 
     async def _emptied(self, call: Call, kind: str) -> None:
         async with self._database.write() as db:
             within = await open_namespace(call, db, rule="delete_metadef_namespace")
             _check_open(within)
-            await metadefs.undefine_all(db, within["id"], kind)
+            await metadefs_db.undefine_all(db, within["id"], kind)
 
 
 class Objects(Definitions):
@@ -141,7 +141,7 @@ class Properties(Definitions):
         if kind is not None:
             async with self._database.read() as db:
                 within = await open_namespace(call, db)
-                applied = await metadefs.associations(db, within["id"])
+                applied = await metadefs_db.associations(db, within["id"])
             prefix = next((one["prefix"] for one in applied if one["name"] == kind), None)
             if not prefix or not name.startswith(prefix):
                 raise Fault(
@@ -204,7 +204,7 @@ class MetadefTags(Definitions):
         async with self._database.write() as db:
             within = await open_namespace(call, db)
             if not append:
-                await metadefs.undefine_all(db, within["id"], TAG)
+                await metadefs_db.undefine_all(db, within["id"], TAG)
             for name in names:
                 await self._add(db, within, TAG, {"name": name})
         return Answer({"tags": [{"name": name} for name in names]})

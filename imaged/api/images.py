@@ -9,13 +9,14 @@ from core.api.call import Answer, Call
 from core.api.fault import bad_request, forbidden
 from core.api.route import Route
 from core.sql.rows import Row
-from imaged import about, images, listing, registry, states, tasks
+from imaged import access, listing, states
 from imaged.api import view
 from imaged.api.body import decoded, json_object, kind
-from imaged.images import Seen
-from imaged.importing import METHODS
-from imaged.library import STORE, Library
+from imaged.db import images, registry, tasks
+from imaged.db.images import Seen
+from imaged.ingest.importer import METHODS
 from imaged.patch import parse
+from imaged.service import STORE, Library
 
 
 class Images:
@@ -47,12 +48,12 @@ class Images:
         call.allow(None, {"project_id": call.identity.project_id})
         wanted = listing.wanted(call.query)
         page, shared = await images.listed(
-            self._database, call.identity, wanted, everything=about.sees_everything(call)
+            self._database, call.identity, wanted, everything=access.sees_everything(call)
         )
         shown = [
             self._shown(call, row)
             for row in page.rows
-            if about.may(call, Seen(row, row["id"] in shared), "get_image")
+            if access.may(call, Seen(row, row["id"] in shared), "get_image")
         ]
         fields = [field for field in call.query.fields if field[0] != "marker"]
         body = {"images": shown, "schema": "/v2/schemas/images", "first": _link(fields)}
@@ -75,25 +76,25 @@ class Images:
     async def show(self, call: Call) -> dict[str, Any]:
         """One image."""
         async with self._database.read() as db:
-            found = await about.open_image(call, db)
+            found = await access.open_image(call, db)
         return self._shown(call, found.row)
 
     async def update(self, call: Call) -> dict[str, Any]:
         """Change an image by JSON patch."""
         changes = parse(kind(call), decoded(call))
         async with self._database.write() as db:
-            found = await about.open_image(call, db)
+            found = await access.open_image(call, db)
             row = await registry.change(db, self._library, call, found, changes)
         return self._shown(call, row)
 
     async def delete(self, call: Call) -> None:
         """Delete an image; its bytes go once no upload of them is under way."""
         async with self._database.write() as db:
-            found = await about.open_image(call, db)
+            found = await access.open_image(call, db)
             if found.row["protected"]:
                 raise forbidden(f"Image {found.row['id']} is protected and cannot be deleted.")
             for name in found.row["properties"]:
-                about.check_touch(self._library, call, "delete", name)
+                access.check_touch(self._library, call, "delete", name)
             await registry.delete(db, self._library, found.row)
 
     async def tasks(self, call: Call) -> dict[str, Any]:
@@ -101,9 +102,9 @@ class Images:
 
         The image's owner sees the others as well, without that.
         """
-        own, everything = call.identity.project_id, about.sees_everything(call)
+        own, everything = call.identity.project_id, access.sees_everything(call)
         async with self._database.read() as db:
-            found = await about.open_image(call, db)
+            found = await access.open_image(call, db)
             done = await tasks.of_image(db, found.row["id"])
         shown = []
         for row in done:
@@ -123,7 +124,7 @@ class Images:
 
     async def _switch(self, call: Call, status: str, to: str) -> None:
         async with self._database.write() as db:
-            found = await about.open_image(call, db)
+            found = await access.open_image(call, db)
             if found.row["status"] == to:
                 return
             if found.row["status"] != status:

@@ -19,13 +19,14 @@ from core.errors import NotFound, Refused
 from core.http.ssrf import check_literal, place
 from core.sql import rows
 from core.sql.rows import Row
-from imaged import about, images, limits, locations, quota, states, tasks, work
+from imaged import access, job_queue, limits, locations, quota, states
 from imaged.api.body import json_object
 from imaged.content import HASH_ALGORITHM, SCHEME
-from imaged.images import Seen
-from imaged.importing import COPY, DIRECT, METHODS, WEB
-from imaged.library import STORE, Library
+from imaged.db import images, tasks
+from imaged.db.images import Seen
+from imaged.ingest.importer import COPY, DIRECT, METHODS, WEB
 from imaged.locations import Location
+from imaged.service import STORE, Library
 from volume.contract import BLOCK_STORAGE
 
 HEX = re.compile(r"[0-9a-f]{128}")
@@ -58,9 +59,9 @@ class Imports:
         body = json_object(call)
         method, url = _method(body)
         async with self._database.read() as db:
-            found = await about.seen(call, db)
+            found = await access.seen(call, db)
         _check_start(found.row, method)
-        about.allow(call, found, "copy_image" if method == COPY else None)
+        access.allow(call, found, "copy_image" if method == COPY else None)
         _check_stores(body, method)
         if method == COPY:
             async with self._database.write() as db:
@@ -92,8 +93,8 @@ class Imports:
             changes = {"task_id": task["id"], "failed_import": ""}
             await images.change(db, row, self._library.now_us(), **changes)
             library, task_id = self._library, task["id"]
-            job = work.job(library, work.IMPORT, row["id"], row["owner"], task_id=task_id)
-            await work.add(db, library, job)
+            job = job_queue.job(library, job_queue.IMPORT, row["id"], row["owner"], task_id=task_id)
+            await job_queue.add(db, library, job)
 
     def _task(self, call: Call, kind: str, image_id: str, body: dict[str, Any]) -> Row:
         given = {"image_id": image_id, "import_req": body, "backend": [STORE]}
@@ -115,7 +116,7 @@ class Imports:
         Asking makes that form and waits for it. Raises Fault 409 when there can be none.
         """
         async with self._database.read() as db:
-            found = await about.open_image(call, db)
+            found = await access.open_image(call, db)
         return locations.shown(await locations.with_boot_form(self._library, found.row))
 
     async def add_location(self, call: Call) -> Answer:
@@ -130,7 +131,7 @@ class Imports:
         validation = _validation(body)
         await self._check_there(source)
         async with self._database.write() as db:
-            found = await about.open_image(call, db)
+            found = await access.open_image(call, db)
             await locations.begin(
                 db,
                 self._library,
@@ -153,7 +154,7 @@ class Imports:
     async def boot_form(self, call: Call) -> dict[str, Any]:
         """Ask for the form that a volume begins from; `ready`, `wanted` or `impossible`, with its locations."""
         async with self._database.write() as db:
-            found = await about.open_image(call, db)
+            found = await access.open_image(call, db)
             row = found.row
             if row["status"] != states.ACTIVE:
                 raise conflict("The image is not active.")
@@ -165,7 +166,7 @@ class Imports:
     async def leave(self, call: Call) -> None:
         """Take an image out of a store: it is in one only, and must be in one."""
         async with self._database.read() as db:
-            found = await about.open_image(call, db)
+            found = await access.open_image(call, db)
         if call.variables["store_id"] != STORE:
             raise conflict("The selected store is not available on this node.")
         if found.row["status"] not in states.READABLE:

@@ -6,9 +6,10 @@ from typing import Any
 
 from core.api.call import Answer, Call
 from core.api.route import OWN, PUBLIC, Route
-from imaged import images, limits, quota
-from imaged.importing import METHODS
-from imaged.library import STORE, Library
+from imaged import limits, quota
+from imaged.db import images
+from imaged.ingest.importer import METHODS
+from imaged.service import STORE, Library
 
 CURRENT = "v2.17"
 SUPPORTED = tuple(f"v2.{minor}" for minor in (15, 13, 12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 2, 1, 0))

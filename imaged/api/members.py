@@ -12,12 +12,13 @@ from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import about, images
+from imaged import access
 from imaged.api import view
 from imaged.api.body import json_object
 from imaged.attributes import NAME_CHARS_MAX, TAG_COUNT_MAX, unique
-from imaged.images import MEMBERS, Seen
-from imaged.library import Library
+from imaged.db import images
+from imaged.db.images import MEMBERS, Seen
+from imaged.service import Library
 
 STATUSES = ("pending", "accepted", "rejected")
 
@@ -42,16 +43,16 @@ class Members:
         ]
 
     async def _open(self, call: Call, db: Connection) -> Seen:
-        found = await about.seen(call, db)
+        found = await access.seen(call, db)
         if found.row["visibility"] != "shared":
             raise forbidden("Only shared images have members.")
-        about.allow(call, found)
+        access.allow(call, found)
         return found
 
     def _sees_itself_alone(self, call: Call, found: Seen) -> bool:
         """A member learns nothing of others, unless it is the image's own project or an administrator asks."""
         own = found.row["owner"] == call.identity.project_id
-        return found.member and not own and not about.sees_everything(call)
+        return found.member and not own and not access.sees_everything(call)
 
     async def list(self, call: Call) -> dict[str, Any]:
         """Members of an image; a member sees itself alone."""
@@ -114,7 +115,7 @@ class Members:
         async with self._database.write() as db:
             row = await self._one(call, db)
             # an owner may be a member too, which says nothing of the others
-            if row["member_id"] != call.identity.project_id and not about.sees_everything(call):
+            if row["member_id"] != call.identity.project_id and not access.sees_everything(call):
                 raise forbidden("A project says for itself whether it wants an image.")
             await rows.update(db, MEMBERS, row["id"], changes)
         return view.member({**row, **changes})
@@ -147,7 +148,7 @@ class Tags:
         if len(tag) > NAME_CHARS_MAX:
             raise bad_request(f"A tag has at most {NAME_CHARS_MAX} characters.")
         async with self._database.write() as db:
-            row = (await about.open_image(call, db)).row
+            row = (await access.open_image(call, db)).row
             tags = row["tags"]
             if tag in tags:
                 return
@@ -159,7 +160,7 @@ class Tags:
         """Take a tag off."""
         tag = call.variables["tag_value"]
         async with self._database.write() as db:
-            row = (await about.open_image(call, db)).row
+            row = (await access.open_image(call, db)).row
             if tag not in row["tags"]:
                 raise Fault(404, f"Tag {tag[:80]} was not found.")
             tags = [one for one in row["tags"] if one != tag]

@@ -14,11 +14,12 @@ from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import listing, metadefs, times
+from imaged import listing, times
 from imaged.api.body import json_object
-from imaged.library import Library
-from imaged.metadef_schemas import CHECK_ASSOCIATION, CHECK_NAMESPACE
-from imaged.metadefs import COLUMNS, OBJECT, PROPERTY, TAG
+from imaged.metadefs import db as metadefs_db
+from imaged.metadefs.db import COLUMNS, OBJECT, PROPERTY, TAG
+from imaged.metadefs.schemas import CHECK_ASSOCIATION, CHECK_NAMESPACE
+from imaged.service import Library
 
 READ_ONLY = ("self", "schema", "created_at", "updated_at")
 SORT_KEYS = {name: name for name in ("namespace", "id")} | {
@@ -45,9 +46,9 @@ def about(row: Row) -> Row:
 async def open_namespace(call: Call, db: Connection, *, rule: str | None = None) -> Row:
     """The namespace of the path, with the route's rule passed for it. Raises Fault 403 or 404."""
     call.absence_is_open = True
-    row = await metadefs.namespace(db, call.variables["namespace"])
+    row = await metadefs_db.namespace(db, call.variables["namespace"])
     if not call.may("get_metadef_namespace", about(row)):
-        raise metadefs.no_namespace(row["namespace"])
+        raise metadefs_db.no_namespace(row["namespace"])
     name = rule or call.route.rule
     if not call.may(name, about(row)):
         raise forbidden(f"You are not authorized to complete {name} action.")
@@ -126,11 +127,11 @@ class Namespaces:
         async with self._database.read() as db:
             seen = [
                 row
-                for row in await metadefs.namespaces(db)
+                for row in await metadefs_db.namespaces(db)
                 if call.may("get_metadef_namespace", about(row))
                 and visibility in {None, "", row["visibility"]}
             ]
-            applied = {row["id"]: await metadefs.associations(db, row["id"]) for row in seen}
+            applied = {row["id"]: await metadefs_db.associations(db, row["id"]) for row in seen}
         if wanted_types:
             seen = [
                 row
@@ -140,7 +141,7 @@ class Namespaces:
         marker = query.marker()
         known = {row["namespace"]: row["id"] for row in seen}
         if marker is not None and marker not in known:
-            raise metadefs.no_namespace(marker)
+            raise metadefs_db.no_namespace(marker)
         page = listing.page(
             seen,
             listing.order_of(query, SORT_KEYS),
@@ -159,7 +160,7 @@ class Namespaces:
         body = checked(call, CHECK_NAMESPACE)
         call.allow(None, {"project_id": call.identity.project_id})
         async with self._database.write() as db:
-            row = await metadefs.create(db, self._library, body, owner=call.identity.project_id)
+            row = await metadefs_db.create(db, self._library, body, owner=call.identity.project_id)
         parts = ("resource_type_associations", "properties", "objects", "tags")
         shown = {**namespace_shown(row), **{name: body[name] for name in parts if name in body}}
         return Answer(shown, headers=(("Location", shown["self"]),))
@@ -168,10 +169,10 @@ class Namespaces:
         """A namespace with everything in it; names with the prefix of a resource type when one is asked for."""
         async with self._database.read() as db:
             row = await open_namespace(call, db)
-            types = await metadefs.associations(db, row["id"])
-            objects = await metadefs.defined(db, row["id"], OBJECT)
-            properties = await metadefs.defined(db, row["id"], PROPERTY)
-            tags = await metadefs.defined(db, row["id"], TAG)
+            types = await metadefs_db.associations(db, row["id"])
+            objects = await metadefs_db.defined(db, row["id"], OBJECT)
+            properties = await metadefs_db.defined(db, row["id"], PROPERTY)
+            tags = await metadefs_db.defined(db, row["id"], TAG)
         wanted = call.query.get("resource_type")
         prefix = next((one["prefix"] for one in types if one["name"] == wanted), None) or ""
         shown = namespace_shown(row)
@@ -201,7 +202,7 @@ class Namespaces:
                 **{name: body[name] for name in COLUMNS if name in body},
                 "updated_us": self._library.now_us(),
             }
-            await metadefs.update_namespace(db, row, changes)
+            await metadefs_db.update_namespace(db, row, changes)
         return namespace_shown({**row, **changes})
 
     async def delete(self, call: Call) -> None:
@@ -212,13 +213,13 @@ class Namespaces:
                 raise forbidden(
                     f"Metadata definition namespace {row['namespace']} is protected and cannot be deleted."
                 )
-            await rows.delete(db, metadefs.NAMESPACES, metadefs.NAMESPACES.c.id == row["id"])
+            await rows.delete(db, metadefs_db.NAMESPACES, metadefs_db.NAMESPACES.c.id == row["id"])
 
     async def types(self, call: Call) -> dict[str, Any]:
         """Every resource type that is known."""
         call.allow(None, {"project_id": call.identity.project_id, "visibility": "public"})
         async with self._database.read() as db:
-            names = await metadefs.resource_types(db)
+            names = await metadefs_db.resource_types(db)
         moment = times.shown(0)
         return {
             "resource_types": [
@@ -230,7 +231,7 @@ class Namespaces:
         """What a namespace applies to."""
         async with self._database.read() as db:
             row = await open_namespace(call, db)
-            found = await metadefs.associations(db, row["id"])
+            found = await metadefs_db.associations(db, row["id"])
         return {"resource_type_associations": [association_shown(one) for one in found]}
 
     async def associate(self, call: Call) -> dict[str, Any]:
@@ -238,10 +239,10 @@ class Namespaces:
         body = checked(call, CHECK_ASSOCIATION)
         async with self._database.write() as db:
             row = await open_namespace(call, db)
-            made = metadefs.new_association(
+            made = metadefs_db.new_association(
                 self._library.new_id(), row, body, self._library.now_us()
             )
-            await metadefs.associate(db, row, made)
+            await metadefs_db.associate(db, row, made)
         return association_shown(made)
 
     async def dissociate(self, call: Call) -> None:
@@ -252,7 +253,7 @@ class Namespaces:
                 raise forbidden(
                     f"Metadata definition namespace {row['namespace']} is protected and cannot be changed."
                 )
-            if not await metadefs.dissociate(db, row["id"], call.variables["name"]):
+            if not await metadefs_db.dissociate(db, row["id"], call.variables["name"]):
                 raise Fault(404, f"Failed to find resource type {call.variables['name']} to delete")
 
 

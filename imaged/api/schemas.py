@@ -6,7 +6,8 @@ from typing import Any
 
 from core.api.call import Call
 from core.api.route import OWN, Route
-from imaged import metadef_schemas, schemas
+from imaged import schemas
+from imaged.metadefs import schemas as metadef_schemas
 
 
 class Schemas:

@@ -12,11 +12,12 @@ from core.api.route import Route
 from core.errors import Refused
 from core.http.ssrf import check_literal, place
 from core.sql import rows
-from imaged import about, limits, listing, quota, tasks, work
+from imaged import access, job_queue, limits, listing, quota
 from imaged.api import view
 from imaged.api.body import json_object
 from imaged.attributes import DISK_FORMATS, UUID, split
-from imaged.library import Library
+from imaged.db import tasks
+from imaged.service import Library
 
 STATUSES = ("pending", "processing", "success", "failure")
 SORT_KEYS = {name: name for name in ("id", "type", "status")} | {
@@ -55,7 +56,7 @@ class Tasks:
             raise bad_request("Invalid marker format")
         order, limit = listing.order_of(call.query, SORT_KEYS), listing.limit_of(call.query)
         async with self._database.read() as db:
-            found = await tasks.visible(db, call.identity.project_id, admin=about.is_admin(call))
+            found = await tasks.visible(db, call.identity.project_id, admin=access.is_admin(call))
         fitting = [row for row in found if all(row[name] == wanted[name] for name in wanted)]
         page = listing.page(fitting, order, limit=limit, marker=marker)
         fields = [field for field in call.query.fields if field[0] != "marker"]
@@ -85,8 +86,8 @@ class Tasks:
             await limits.check(db, call, row["owner"], {quota.COUNT: 1, quota.SIZE: 1})
             await rows.insert(db, tasks.TABLE, row)
             library, task_id = self._library, row["id"]
-            job = work.job(library, work.IMPORT, task_id, row["owner"], task_id=task_id)
-            await work.add(db, library, job)
+            job = job_queue.job(library, job_queue.IMPORT, task_id, row["owner"], task_id=task_id)
+            await job_queue.add(db, library, job)
         return Answer(view.task(row), headers=(("Location", f"/v2/tasks/{row['id']}"),))
 
     def _checked(self, body: dict[str, Any]) -> dict[str, Any]:
@@ -119,7 +120,7 @@ class Tasks:
         async with self._database.read() as db:
             row = await rows.by_id(db, tasks.TABLE, call.variables["task_id"])
         own = row is not None and row["owner"] == call.identity.project_id
-        if row is None or not (own or about.is_admin(call)):
+        if row is None or not (own or access.is_admin(call)):
             raise Fault(404, f"No task found with ID {call.variables['task_id']}")
         return view.task(row)
 

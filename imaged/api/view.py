@@ -6,8 +6,8 @@ from typing import Any
 
 from core.sql.rows import Row
 from imaged import states, times
-from imaged.library import STORE
 from imaged.protection import PropertyRule, may
+from imaged.service import STORE
 
 PLAIN = (
     "name",

@@ -18,9 +18,9 @@ from imaged.attributes import split
 from imaged.content import data_runs
 from imaged.formats.detect import detect, refusal
 from imaged.formats.finding import READ_BYTES_MAX, VIRTUAL_BYTES_MAX, Finding
-from imaged.metadef_schemas import CHECK_NAMESPACE
+from imaged.ingest.format_check import LOOK_COUNT_MAX
+from imaged.metadefs.schemas import CHECK_NAMESPACE
 from imaged.patch import KINDS, parse, pointed
-from imaged.screening import LOOK_COUNT_MAX
 from tests import disk_images as made
 
 SEEDS = [

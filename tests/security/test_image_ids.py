@@ -15,7 +15,8 @@ from core.image_attributes import ATTRIBUTES, RESERVED_PREFIX, new_image
 from core.sql import rows
 from core.sql.database import Database
 from core.sql.migration import config_of, migrate_fully
-from imaged import attributes, images
+from imaged import attributes
+from imaged.db import images
 from imaged.image_api import ImageAPI
 from imaged.migrations import SCHEMA
 from tests.block_site import PROJECTS as OWNERS

@@ -26,7 +26,7 @@ from core.sql import rows
 from core.sql.fair_lock import ASKER, FairLock
 from core.sql.rows import Row
 from imaged import limits
-from imaged.images import TABLE
+from imaged.db.images import TABLE
 from tests.compute_site import PROJECTS, ComputeSite
 from tests.identity_site import DEMO_PASSWORD, IdentitySite
 from tests.image_site import ImageSite

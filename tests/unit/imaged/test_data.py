@@ -10,8 +10,8 @@ import pytest
 
 from core.http.message import Body, BodyTruncated
 from core.http.server import Request
-from imaged import images
-from imaged.work import JOBS
+from imaged.db import images
+from imaged.job_queue import JOBS
 from tests.image_site import MIB, OCTETS, ImageSite
 
 

@@ -11,9 +11,10 @@ from core.auth.service_token import SERVICE
 from core.errors import Conflict, NotFound, Refused
 from core.sql import rows
 from core.sql.database import Connection
-from imaged import images, work
+from imaged import job_queue
+from imaged.db import images
 from imaged.image_api import ImageAPI, Location
-from imaged.work import JOBS
+from imaged.job_queue import JOBS
 from imaged.worker import SIDE_BY_SIDE
 from tests.image_site import MIB, PROJECTS, ImageSite
 
@@ -186,10 +187,10 @@ def test_contents_do_not_wait_for_the_hashes_of_other_images(site: ImageSite) ->
 
     async def begin(api: ImageAPI, db: Connection) -> list[str]:
         for number in range(20):
-            hashing = work.job(site.library, work.HASH, f"{number}", owner)
-            await work.add(db, site.library, hashing)
+            hashing = job_queue.job(site.library, job_queue.HASH, f"{number}", owner)
+            await job_queue.add(db, site.library, hashing)
         await api.fill(db, image, source)
-        claimed = await work.JOBS.claim(db, "node/me", site.library.now_us(), SIDE_BY_SIDE)
+        claimed = await job_queue.JOBS.claim(db, "node/me", site.library.now_us(), SIDE_BY_SIDE)
         return [row["kind"] for row in claimed]
 
-    assert work.ADOPT in writing(site, begin)
+    assert job_queue.ADOPT in writing(site, begin)

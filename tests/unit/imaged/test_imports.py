@@ -10,8 +10,8 @@ import pytest
 
 from core.http.download import Download
 from core.sql.rows import Row
-from imaged import images
-from imaged.importing import telling
+from imaged.db import images
+from imaged.ingest.importer import telling
 from tests import disk_images as made
 from tests.image_site import MIB, OCTETS, PROJECTS, ImageSite
 from tests.web_server import WebServer

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from imaged.metadef_defaults import NAMESPACES, load
-from imaged.metadef_schemas import CHECK_NAMESPACE
+from imaged.metadefs.defaults import NAMESPACES, load
+from imaged.metadefs.schemas import CHECK_NAMESPACE
 from tests.image_site import ImageSite
 
 TOP = "/v2/metadefs/namespaces"

@@ -13,7 +13,8 @@ from core.cooperative_yield import give_way
 from core.sql import rows
 from core.sql.database import Connection, Database, changed, happened
 from core.sql.rows import Row
-from imaged import listing, sight, states
+from imaged import listing, states
+from imaged.db import visibility
 from imaged.listing import Page, Wanted
 from imaged.tables import former, image, member
 
@@ -79,7 +80,7 @@ async def find(db: Connection, identity: Identity, image_id: str, *, everything:
     if row is None:
         raise absent(image_id)
     shared = await membership(db, image_id, identity.project_id) is not None
-    if not sight.visible(row, identity, member=shared, everything=everything):
+    if not visibility.visible(row, identity, member=shared, everything=everything):
         raise absent(image_id)
     return Seen(row, shared)
 

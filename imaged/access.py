@@ -11,9 +11,11 @@ from core.api.context import RequestContext
 from core.api.fault import Fault, forbidden
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import images, protection, sight
-from imaged.images import Seen
-from imaged.library import Library
+from imaged import protection
+from imaged.db import images
+from imaged.db import visibility as sight
+from imaged.db.images import Seen
+from imaged.service import Library
 
 
 def is_admin(context: RequestContext) -> bool:

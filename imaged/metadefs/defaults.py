@@ -8,8 +8,8 @@ from __future__ import annotations
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import metadefs
-from imaged.library import Library
+from imaged.metadefs import db as metadefs_db
+from imaged.service import Library
 from imaged.tables import image
 
 IMAGE, VOLUME, SERVER = "OS::Glance::Image", "OS::Cinder::Volume", "OS::Nova::Server"
@@ -113,8 +113,8 @@ async def load(library: Library) -> None:
             return
         for body in NAMESPACES:
             shared = {"visibility": "public", "protected": True}
-            await metadefs.create(db, library, {**body, **shared}, owner="")
+            await metadefs_db.create(db, library, {**body, **shared}, owner="")
 
 
 async def _is_filled(db: Connection) -> bool:
-    return bool(await rows.count(db, metadefs.NAMESPACES) or await rows.count(db, image.image))
+    return bool(await rows.count(db, metadefs_db.NAMESPACES) or await rows.count(db, image.image))

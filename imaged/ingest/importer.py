@@ -16,10 +16,11 @@ from core.jobs.worker import Finish
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import images, limits, quota, states, tasks, work
+from imaged import job_queue, limits, quota, states
 from imaged.attributes import split
-from imaged.intake import EMPTY, Intake, boot_form, columns, gone, stored_of
-from imaged.library import STORE, Library
+from imaged.db import images, tasks
+from imaged.ingest.upload import EMPTY, Intake, boot_form, columns, gone, stored_of
+from imaged.service import STORE, Library
 
 DIRECT, WEB, COPY = "glance-direct", "web-download", "copy-image"
 METHODS = (DIRECT, WEB, COPY)
@@ -67,7 +68,7 @@ class Importer:
         if method != WEB:
             stored = stored_of(image)
             return self._activated(job, image, await self._intake.finish(image, stored))
-        async with work.leaving_nothing(self._library, image["volume_id"]):
+        async with job_queue.leaving_nothing(self._library, image["volume_id"]):
             async with self._fetcher.open(url) as download:
                 chunks = telling(self._library, task["id"], download)
                 stored = await self._intake.take(image, chunks, download.length)
@@ -80,7 +81,7 @@ class Importer:
         async def finish(db: Connection) -> None:
             row, now_us = await images.get(db, image_id), library.now_us()
             if row is None:
-                await work.discard(db, library, image["volume_id"])
+                await job_queue.discard(db, library, image["volume_id"])
                 await tasks.finish(db, task_id, now_us, message=gone(image_id).message)
                 return
             if "size" in known:  # here it begins to count, and others may have taken the room
@@ -93,7 +94,9 @@ class Importer:
             given |= {"task_id": None, "failed_import": ""}
             await images.change(db, row, now_us, status=states.ACTIVE, **given)
             if given["boot_form"] == states.WANTED:
-                await work.add(db, library, work.job(library, work.CONVERT, image_id, row["owner"]))
+                await job_queue.add(
+                    db, library, job_queue.job(library, job_queue.CONVERT, image_id, row["owner"])
+                )
             await tasks.finish(db, task_id, now_us, result={"image_id": image_id})
 
         return finish
@@ -159,6 +162,6 @@ async def on_failure(library: Library, db: Connection, job: Row, reason: str) ->
     if row["status"] == states.IMPORTING and row["size"] is not None:
         changes["status"] = states.UPLOADING
     elif row["status"] == states.IMPORTING:
-        await work.discard(db, library, row["volume_id"])
+        await job_queue.discard(db, library, row["volume_id"])
         changes |= {"status": states.QUEUED, **EMPTY}
     await images.change(db, row, now_us, **changes)

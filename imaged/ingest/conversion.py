@@ -13,9 +13,9 @@ from core.sql.fair_lock import FairLock
 from core.sql.rows import Row
 from imaged.content import Contents, data_runs, raw_volume, rounded
 from imaged.formats.detect import CONVERTED, refusal
-from imaged.library import Library
-from imaged.scratch import ScratchFile, free_bytes
-from imaged.screening import screen
+from imaged.ingest.format_check import screen
+from imaged.ingest.scratch import ScratchFile, free_bytes
+from imaged.service import Library
 
 TOOL = "qemu-img"
 INSTALL = "qemu-img is not installed: `apt-get install qemu-utils` on the machine of the API"

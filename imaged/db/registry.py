@@ -14,7 +14,7 @@ from core.errors import Unavailable
 from core.sql.callbacks import Event
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import about, images, limits, quota, sight, states, work
+from imaged import access, job_queue, limits, quota, states
 from imaged.attributes import (
     BASE,
     PROPERTIES_CHARS_MAX,
@@ -23,9 +23,10 @@ from imaged.attributes import (
     split,
     unique,
 )
-from imaged.images import Seen
-from imaged.library import Library
+from imaged.db import images, visibility
+from imaged.db.images import Seen
 from imaged.patch import Change
+from imaged.service import Library
 
 
 async def create(
@@ -35,7 +36,7 @@ async def create(
     base, properties = split(dict(given))
     check_counts(base.get("tags", []), properties)
     for name in properties:
-        about.check_touch(library, context, "create", name)
+        access.check_touch(library, context, "create", name)
     base.setdefault("owner", context.identity.project_id or None)
     base.setdefault("visibility", library.settings.default_visibility)
     image_id = str(base.pop("id", None) or library.new_id()).lower()
@@ -47,12 +48,12 @@ async def create(
 
 
 def _allow_creation(context: RequestContext, row: Row) -> None:
-    target = sight.target(row, context.identity, member=False)
+    target = visibility.target(row, context.identity, member=False)
     if not context.may("add_image", target):
         if row["owner"] != context.identity.project_id:
             raise forbidden(f"You are not permitted to create images owned by '{row['owner']}'")
         raise forbidden("You are not authorized to complete add_image action.")
-    about.check_visibility(context, row, row["visibility"], member=False)
+    access.check_visibility(context, row, row["visibility"], member=False)
     context.allow("add_image", target)
 
 
@@ -70,7 +71,7 @@ async def change(
         _apply(library, context, edited, one)
     check_counts(edited["tags"], edited["properties"])
     if edited["visibility"] != row["visibility"]:
-        about.check_visibility(context, row, edited["visibility"], member=found.member)
+        access.check_visibility(context, row, edited["visibility"], member=found.member)
     _check_formats(row, edited)
     different = {name: edited[name] for name in row if edited[name] != row[name]}
     return await images.change(db, row, library.now_us(), **different) if changes else row
@@ -80,7 +81,7 @@ def _apply(library: Library, context: RequestContext, row: Row, change: Change) 
     name, value, properties = change.name, change.value, row["properties"]
     if name == "locations":
         raise forbidden("It's not allowed to set or remove locations of an image this way.")
-    if name == "owner" and not about.is_admin(context):
+    if name == "owner" and not access.is_admin(context):
         raise forbidden("Owner can't be updated by non admin.")
     if name in BASE or name == "tags":
         if change.operation == "remove":
@@ -95,7 +96,7 @@ def _apply(library: Library, context: RequestContext, row: Row, change: Change) 
     if change.operation == "add" and there and change.fresh_only:
         raise conflict(f"Property {name} already present.")
     verb = {"remove": "delete"}.get(change.operation, "update" if there else "create")
-    about.check_touch(library, context, verb, name)
+    access.check_touch(library, context, verb, name)
     if change.operation == "remove":
         del properties[name]
     else:
@@ -110,8 +111,10 @@ async def delete(db: Connection, library: Library, row: Row) -> None:
     waits = row["boot_form"] == states.WANTED  # whoever still needs that form asks again
     changes = {"boot_form": states.NOT_ASKED} if waits else {}
     await images.move(db, row, states.DELETED, library.now_us(), **changes)
-    await work.JOBS.end_for(db, row["id"], *work.AT_BYTES)
-    await work.add(db, library, work.job(library, work.REMOVE, row["id"], row["owner"]))
+    await job_queue.JOBS.end_for(db, row["id"], *job_queue.AT_BYTES)
+    await job_queue.add(
+        db, library, job_queue.job(library, job_queue.REMOVE, row["id"], row["owner"])
+    )
 
 
 async def check_unread(library: Library, image_id: str) -> None:

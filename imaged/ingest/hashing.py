@@ -10,10 +10,11 @@ from __future__ import annotations
 from core.jobs.worker import Finish
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import images, states, tasks, work
+from imaged import job_queue, states
 from imaged.content import Contents
-from imaged.intake import EMPTY, columns
-from imaged.library import Library
+from imaged.db import images, tasks
+from imaged.ingest.upload import EMPTY, columns
+from imaged.service import Library
 
 
 async def hash_contents(library: Library, job: Row) -> Finish:
@@ -33,7 +34,7 @@ async def hash_contents(library: Library, job: Row) -> Finish:
             return
         changes = columns(stored)
         if now["status"] == states.IMPORTING and why:
-            await work.discard(db, library, row["volume_id"])
+            await job_queue.discard(db, library, row["volume_id"])
             changes = {**EMPTY, "status": states.QUEUED}
         elif now["status"] == states.IMPORTING:
             changes["status"] = states.ACTIVE
@@ -47,7 +48,7 @@ async def on_failure(library: Library, db: Connection, job: Row, reason: str) ->
     """Nobody will know the hash; an image that waits for it never gets its contents."""
     row = await images.get(db, job["subject_id"])
     if row is not None and row["status"] == states.IMPORTING:
-        await work.discard(db, library, row["volume_id"])
+        await job_queue.discard(db, library, row["volume_id"])
         changes = {"status": states.KILLED, **EMPTY}
         await images.change(db, row, library.now_us(), **changes)
     await end(db, library, job["subject_id"], reason)

@@ -10,7 +10,7 @@ from core.api.fault import Fault, conflict
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged.library import Library
+from imaged.service import Library
 from imaged.tables import metadef
 
 NAMESPACES = metadef.namespace

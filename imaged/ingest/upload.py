@@ -19,12 +19,13 @@ from core.jobs.attempt import AttemptLost
 from core.jobs.worker import Finish, Worker
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged import images, limits, states, work
+from imaged import job_queue, limits, states
 from imaged.content import HASH_ALGORITHM, Contents, Stored
+from imaged.db import images
 from imaged.formats.detect import CONVERTED, bootable, refusal
 from imaged.formats.finding import Finding
-from imaged.library import Library
-from imaged.screening import screen
+from imaged.ingest.format_check import screen
+from imaged.service import Library
 
 log = logging.getLogger("ringstack.imaged")
 
@@ -67,7 +68,7 @@ class Intake:
         library, began_s = self._library, asyncio.get_running_loop().time()
         volume_id = library.new_volume_id()
         row = await images.move(db, row, status, library.now_us(), volume_id=volume_id)
-        job = work.job(library, work.INTAKE, row["id"], row["owner"], volume_id=volume_id)
+        job = job_queue.job(library, job_queue.INTAKE, row["id"], row["owner"], volume_id=volume_id)
         return Claim(row, await self._worker.begin(db, job), began_s)
 
     async def upload(
@@ -94,7 +95,7 @@ class Intake:
         image_id, database = claim.row["id"], self._library.database
         try:
             async with (
-                work.leaving_nothing(self._library, claim.row["volume_id"]),
+                job_queue.leaving_nothing(self._library, claim.row["volume_id"]),
                 self._worker.hold(claim.work, claim.began_s),
             ):
                 try:
@@ -102,7 +103,7 @@ class Intake:
                 except BaseException:
                     async with database.write() as db:
                         await undo(db, self._library, claim.work)
-                        await work.JOBS.end(db, claim.work["id"])
+                        await job_queue.JOBS.end(db, claim.work["id"])
                     raise
         except AttemptLost:
             async with database.read() as db:
@@ -118,7 +119,7 @@ class Intake:
             # here its size begins to count, and others may have taken the room
             await limits.check_bytes(db, row, changes["size"])
             await images.change(db, row, self._library.now_us(), status=status, **changes)
-            await work.JOBS.end(db, claim.work["id"])
+            await job_queue.JOBS.end(db, claim.work["id"])
 
     async def take(self, row: Row, chunks: AsyncIterator[bytes], size_hint: int | None) -> Stored:
         """Write bytes to the new volume that an image names. Raises Fault 400, 413."""
@@ -173,7 +174,7 @@ async def undo(db: Connection, library: Library, intake: Row) -> None:
     row, volume_id = await images.get(db, intake["subject_id"]), intake["parameters"]["volume_id"]
     if row is not None and row["volume_id"] == volume_id:
         await images.change(db, row, library.now_us(), status=states.QUEUED, **EMPTY)
-    await work.discard(db, library, volume_id)
+    await job_queue.discard(db, library, volume_id)
 
 
 async def abandoned(library: Library, intake: Row) -> Finish:

@@ -15,7 +15,7 @@ from core.jobs import attempt
 from core.jobs.attempt import AttemptLost
 from core.jobs.queue import Job, JobQueue, Requester
 from core.sql.database import Connection, after_commit
-from imaged.library import Library
+from imaged.service import Library
 from imaged.tables import work
 
 DEADLINE_S = 7 * 86_400  # a slow client may take days, and so may the bytes of a large image

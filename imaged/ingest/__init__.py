@@ -1,0 +1,1 @@
+"""Image upload, import and format checks."""
