@@ -21,7 +21,7 @@ from core.installation import Config
 from core.runtime import daemon
 from core.sql.database import AWAY, Database
 from core.sql.outage import PROBE_INTERVAL_S
-from networkd.serving import HOSTS as NETWORK_HOSTS
+from networkd.hostsync.agent_scheduler import HOSTS as NETWORK_HOSTS
 
 log = logging.getLogger("ringstack.apid")
 

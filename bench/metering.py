@@ -38,7 +38,7 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
 from core.sql.database import Database
-from networkd.port import tap_name
+from networkd.contract import tap_name
 
 SIZE = 4 * KIB
 CONNECTIONS = 4

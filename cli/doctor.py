@@ -24,7 +24,7 @@ from core.errors import RingstackError
 from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
-from networkd.agent import needs
+from networkd.agent import prerequisites
 
 OPEN_FILES_MIN = 4096
 FREE_BYTES_MIN = 1 << 30
@@ -69,7 +69,7 @@ def cloud(installation: Installation) -> Iterator[Finding]:
         return
     env = RealEnv()
     yield from asyncio.run(of_cloud(env, installation, rows, lambda: agents_of(env, installation)))
-    has_guests = guests.COMPUTE not in installation.config().without and not needs.missing()
+    has_guests = guests.COMPUTE not in installation.config().without and not prerequisites.missing()
     if has_guests and serves(rows, "apid"):
         yield from way_out(installation)
 

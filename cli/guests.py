@@ -16,7 +16,7 @@ from pathlib import Path
 
 from cli.main import find_system_tools
 from computed.agent.domain_xml import OVMF
-from networkd.agent import needs
+from networkd.agent import prerequisites
 
 COMPUTE = "compute"
 INSTALLED = Path("/usr/local/bin/ringstack")  # by `make install`
@@ -25,7 +25,7 @@ PACKAGES = {  # program: package of Debian
     "libvirtd": "libvirt-daemon",
     "virtlogd": "libvirt-daemon",
     "ssh": "openssh-client",  # of the demonstration
-    **needs.PROGRAMS,
+    **prerequisites.PROGRAMS,
 }
 TOOLS = {  # of images in other forms than raw, and of `ringstack volume attach`
     "qemu-img": "qemu-utils",

@@ -17,7 +17,7 @@ import msgspec
 
 from computed import local_disks
 from core.sql.rows import Row
-from networkd.port import Subnet
+from networkd.contract import Subnet
 
 OPENSTACK_VERSIONS = (
     "2012-08-10",

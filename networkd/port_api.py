@@ -16,19 +16,21 @@ from core.auth.service_token import SERVICE
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import groups, held, networks, ports, quarantine
+from networkd.api.listing import View
 from networkd.api.ports import HOST_ID, Ports, port_view
 from networkd.api.resource import own_project, target_of, touch
-from networkd.changing import changing, tell
+from networkd.contract import Subnet
+from networkd.converters import decoded
+from networkd.db import networks, ports, security_groups
 from networkd.fault import absent, in_use
-from networkd.listing import View
-from networkd.port import Subnet
+from networkd.hostsync import sent_state
+from networkd.hostsync.desired_state import subnet_of
+from networkd.hostsync.invalidation import changing, tell
+from networkd.ipam import quarantine
 from networkd.service import Service
-from networkd.state import subnet_of
 from networkd.states import PortEvent
 from networkd.tables import network, router
 from networkd.tables.port import port_group
-from networkd.values import decoded
 
 
 class Network(msgspec.Struct, frozen=True):
@@ -98,7 +100,7 @@ class PortAPI:
         self, db: Connection, context: RequestContext, names: Sequence[str]
     ) -> list[str]:
         """Ids of security groups of the caller's project by id or name. Raises NotFound, Conflict (several of that name)."""
-        asker, table = context.under(self._service.policy), groups.TABLE
+        asker, table = context.under(self._service.policy), security_groups.TABLE
         statement = sa.select(table).where(
             table.c.project_id == asker.identity.project_id,
             table.c.id.in_(names) | table.c.name.in_(names),
@@ -112,7 +114,7 @@ class PortAPI:
     ) -> dict[str, str]:
         """Names, by id, of those security groups that the caller may see."""
         asker = context.under(self._service.policy)
-        statement = sa.select(groups.TABLE).where(groups.TABLE.c.id.in_(ids))
+        statement = sa.select(security_groups.TABLE).where(security_groups.TABLE.c.id.in_(ids))
         every = await rows.rows(db, statement) if ids else []
         return {row["id"]: row["name"] for row in every if asker.may("get_security_group", of=row)}
 
@@ -246,7 +248,7 @@ class PortAPI:
         for table in (ports.TABLE, router.router):
             if await rows.by_id(db, table, thing_id) is not None:
                 raise in_use("PortInUse", f"{thing_id} is there.")
-        await held.remember(db, host, [thing_id])
+        await sent_state.remember(db, host, [thing_id])
         await self._service.changes.add(db, [host])
 
     async def set_groups(

@@ -10,9 +10,9 @@ import ipaddress
 from collections.abc import Mapping
 from typing import Any
 
+from networkd.converters import integer, wrong
 from networkd.fault import NetworkFault, bad
 from networkd.protocols import NUMBERS, number_of
-from networkd.values import integer, wrong
 
 WITH_PORTS = frozenset({"tcp", "udp", "sctp", "dccp", "udplite", "6", "17", "132", "33", "136"})
 ICMP = frozenset({"icmp", "icmpv6", "ipv6-icmp", "1", "58"})

@@ -33,7 +33,7 @@ from imaged.app import make_service, open_library
 from imaged.db import images
 from imaged.image_api import Image, ImageAPI
 from imaged.service import Library
-from networkd import ports
+from networkd.db import ports
 from networkd.port_api import Binding, Port, PortAPI
 from networkd.tables import network as network_tables
 from tests.block_site import MemoryChunks, MemoryExports, MemoryNodes

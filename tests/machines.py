@@ -14,7 +14,7 @@ from cli.guest import image as guest_image
 from cli.openstack import OpenStack
 from core.installation import Installation
 from core.runtime.netns import host_namespace
-from networkd.agent.inside import within
+from networkd.agent.netns import within
 from sim.live_network import Network
 from tests import installing
 from tests.running_cloud import RunningCloud, kill

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import msgspec
 
-from networkd.agent.inside import tool
+from networkd.agent.netns import tool
 from tests.network_lab import Guest, Host, Lab, laboratory, run
 from tests.network_site import Item, NetworkSite
 

@@ -14,7 +14,7 @@ import msgspec
 from core.auth.keyring import Keyring
 from core.auth.service_token import ServiceIdentity
 from core.real import RealEnv
-from networkd.port import HostReport, HostState
+from networkd.contract import HostReport, HostState
 
 WAIT_S = 2
 RETRY_S = 0.2

@@ -34,9 +34,9 @@ from core.real import RealEnv, make_directory
 from core.rpc.link import FrameServer
 from core.rpc.service_server import ServiceCalls
 from core.runtime.netns import host_namespace, named
-from networkd.agent import needs, tap
-from networkd.agent.inside import tool, within
-from networkd.port import HostReport, HostState
+from networkd.agent import prerequisites, tap
+from networkd.agent.netns import tool, within
+from networkd.contract import HostReport, HostState
 from noded import primary
 from tests import installing
 
@@ -60,7 +60,7 @@ done
 
 def missing() -> set[str]:
     """Debian's packages that the agent and these tests need and that are not there."""
-    wanted = {**needs.PROGRAMS, **TOOLS}
+    wanted = {**prerequisites.PROGRAMS, **TOOLS}
     return {package for program, package in wanted.items() if shutil.which(program) is None}
 
 

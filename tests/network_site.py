@@ -22,7 +22,7 @@ from core.auth.token import audit_text, seal
 from core.errors import Refused
 from core.http.server import Request
 from networkd.app import make_app, prepare
-from networkd.port import HostState
+from networkd.contract import HostState
 from networkd.rules import RULES
 from networkd.service import Service
 from tests.databases import opened

@@ -6,7 +6,7 @@ from typing import Any
 
 from hypothesis import strategies as st
 
-from networkd.port import (
+from networkd.contract import (
     Address,
     AllowedPair,
     DhcpOption,

@@ -31,7 +31,7 @@ from core.sql.database import Connection, after_commit
 from core.sql.rows import Row
 from imaged.db import images
 from imaged.service import Library
-from networkd import ports
+from networkd.db import ports
 
 QUEUES = (servers.JOBS, blockd.work.JOBS, imaged.job_queue.JOBS)
 DELETE_S = 3600

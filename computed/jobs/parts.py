@@ -22,7 +22,7 @@ from core.errors import Conflict, NotFound, Refused
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd.port import Subnet
+from networkd.contract import Subnet
 from networkd.port_api import Binding, Port
 
 OWN_NAME = "server-disk-"

@@ -19,7 +19,7 @@ from core.real import RealEnv
 from core.runtime import command, netns
 from networkd.agent import forwarding
 from networkd.agent.dnsmasq import Dnsmasqs
-from networkd.plan import machine
+from networkd.plan import host_firewall
 from networkd.plan.names import mark
 
 
@@ -36,10 +36,10 @@ async def remove_all(env: Env, host: str) -> list[str]:
         done = await command.run("ip", "link", "delete", device)
         if done.status and device in machine_links(host):
             failed.append(f"{device}: {done.errors}")
-    table = f"table {machine.FAMILY} {machine.name(host)}"
+    table = f"table {host_firewall.FAMILY} {host_firewall.name(host)}"
     if shutil.which("nft", path=command.PATH):  # without it there never was one
         try:
-            await forwarding.settle(machine.name(host), ())
+            await forwarding.settle(host_firewall.name(host), ())
         except RingstackError as error:
             failed.append(error.message)
         removal = f"{table}\ndelete {table}\n"

@@ -24,7 +24,7 @@ from pathlib import Path
 from core.env import Env
 from core.errors import RingstackError, Unavailable
 from core.runtime import command
-from networkd.agent import inside
+from networkd.agent import netns
 from networkd.plan.names import digest
 from networkd.plan.plan import Service
 
@@ -119,7 +119,7 @@ def process_of(directory: Path) -> int | None:
 def is_within(pid: int, space: str) -> bool:
     """A process is in the namespace that has this name now."""
     try:
-        return Path(f"/proc/{pid}/ns/net").stat().st_ino == inside.path_of(space).stat().st_ino
+        return Path(f"/proc/{pid}/ns/net").stat().st_ino == netns.path_of(space).stat().st_ino
     except OSError:
         return False
 
@@ -196,9 +196,7 @@ class Dnsmasqs:
             return
         self._purge(service)
         done = await command.run(
-            *inside.tool(
-                service.space, "dnsmasq", f"--conf-file={self._root / service.id / CONFIG}"
-            )
+            *netns.tool(service.space, "dnsmasq", f"--conf-file={self._root / service.id / CONFIG}")
         )
         if done.status:
             raise Unavailable("Dnsmasq", done.errors[:500] or f"status {done.status}")

@@ -13,10 +13,10 @@ from socket import AF_INET
 
 from core.env import Env
 from networkd.agent import netfilter
-from networkd.agent.inside import path_of, within
+from networkd.agent.netns import path_of, within
+from networkd.contract import Router
+from networkd.plan.conntrack_limits import BEGAN, SPOKEN_TO
 from networkd.plan.flows import Translations
-from networkd.plan.owners import BEGAN, SPOKEN_TO
-from networkd.port import Router
 
 Work = Callable[[], object]  # in a thread that is in the namespace
 Done = Callable[[], None]

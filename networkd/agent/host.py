@@ -16,12 +16,12 @@ from networkd.agent.dnsmasq import Dnsmasqs
 from networkd.agent.flows import Flows
 from networkd.agent.kernel import Kernel, what
 from networkd.agent.metadata import Metadata
-from networkd.plan import machine, underlay
-from networkd.plan.difference import NOTHING, Seen, clashes, steps
-from networkd.plan.ground import Ground
+from networkd.contract import HostReport
+from networkd.plan import host_firewall, underlay
+from networkd.plan.diff import NOTHING, Seen, clashes, steps
+from networkd.plan.host_config import Ground
 from networkd.plan.plan import MACHINE, Plan, Space, Table
 from networkd.plan.step import Rules, Step
-from networkd.port import HostReport
 
 log = logging.getLogger("ringstack.network")
 
@@ -68,7 +68,7 @@ class Host:
         """Have others' rules let through what the machine translates."""
         try:
             if plan.nat or self._nat != plan.nat:
-                await forwarding.settle(machine.name(self._host_space), plan.nat)
+                await forwarding.settle(host_firewall.name(self._host_space), plan.nat)
         except RingstackError as error:
             self._nat = None
             return {self._host_space: error.message}

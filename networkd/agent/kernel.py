@@ -22,9 +22,10 @@ from pyroute2.netlink.exceptions import NetlinkError
 from core.env import Env
 from core.errors import RingstackError, Unavailable
 from core.runtime import command, netns
-from networkd.agent import announce, doing, inside, netfilter, reading
+from networkd.agent import apply, gratuitous_arp, netfilter, observe
+from networkd.agent import netns as inside
 from networkd.agent.watch import Changes
-from networkd.plan.difference import TABLES, Seen
+from networkd.plan.diff import TABLES, Seen
 from networkd.plan.plan import MACHINE, Space, Table
 from networkd.plan.step import AddLink, AddSpace, Rules, Step, transaction
 
@@ -56,7 +57,7 @@ class Kernel:
 
             def work() -> Seen:
                 self._changes.begin(wanted.name)
-                return reading.seen(tuple(wanted.settings), devices)
+                return observe.seen(tuple(wanted.settings), devices)
 
             return inside.within(wanted.name, work)
 
@@ -120,7 +121,7 @@ class Kernel:
         loaded = self._loaded.get(space.name)
         try:
             settings, generation = inside.within(
-                space.name, lambda: (reading.settings(space.settings), netfilter.generation())
+                space.name, lambda: (observe.settings(space.settings), netfilter.generation())
             )
         except OSError:
             return False
@@ -165,14 +166,14 @@ class Kernel:
         try:
             if kind == "links":
                 made = [step for step in steps if isinstance(step, AddLink)]
-                return await self._env.offload(lambda: doing.make_links(made))
-            work = partial(doing.perform_all, steps)
+                return await self._env.offload(lambda: apply.make_links(made))
+            work = partial(apply.perform_all, steps)
             if space == MACHINE:
                 return await self._env.offload(work)
             failed = await self._env.offload(lambda: inside.within(space, work))
         except (OSError, NetlinkError) as error:
             return [(step, str(error)) for step in steps]
-        if announced := doing.announced(steps):
+        if announced := apply.announced(steps):
             task = asyncio.create_task(self._announce_again(space, announced))
             self._announcing.add(task)
             task.add_done_callback(self._announcing.discard)
@@ -184,7 +185,7 @@ class Kernel:
             await asyncio.sleep(wait_s)
             with contextlib.suppress(OSError):  # the namespace may have gone
                 await self._env.offload(
-                    lambda: inside.within(space, partial(announce.send_all, announced))
+                    lambda: inside.within(space, partial(gratuitous_arp.send_all, announced))
                 )
 
     async def _add_space(self, step: Step) -> list[tuple[Step, str]]:

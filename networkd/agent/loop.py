@@ -18,14 +18,14 @@ import msgspec
 
 from core.env import Env
 from core.errors import NotFound, RingstackError
-from networkd.agent.control import Control
+from networkd.agent.api_client import Control
 from networkd.agent.host import Host
-from networkd.agent.memory import Memory
+from networkd.agent.state_file import Memory
 from networkd.agent.watch import Watch
-from networkd.plan.asking import Askers
-from networkd.plan.ground import Ground
+from networkd.contract import HostReport, HostState, Network, Router
+from networkd.plan.host_config import Ground
+from networkd.plan.metadata_ports import Askers
 from networkd.plan.state import plan
-from networkd.port import HostReport, HostState, Network, Router
 
 log = logging.getLogger("ringstack.network")
 

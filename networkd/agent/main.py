@@ -19,8 +19,8 @@ from core.real import RealEnv
 from core.rpc.service_client import ServiceLink
 from core.runtime import daemon
 from core.runtime.netns import host_namespace
-from networkd.agent import needs, settings
-from networkd.agent.control import Control
+from networkd.agent import prerequisites, settings
+from networkd.agent.api_client import Control
 
 log = logging.getLogger("ringstack.network")
 
@@ -37,7 +37,7 @@ async def serve(data: Path) -> None:
     stop = asyncio.Event()
     shown: dict[str, float] = {}
     metrics_port = await daemon.serve_metrics(Metrics(lambda: shown))
-    missing = needs.missing()
+    missing = prerequisites.missing()
     daemon.report_ready({"metrics": metrics_port})
     waiting = asyncio.create_task(daemon.until_told(stop))
     said = ""
@@ -45,15 +45,15 @@ async def serve(data: Path) -> None:
         if said != (said := "; ".join(missing)):
             log.error("there are no networks on this machine: %s", said)
         await asyncio.wait([waiting], timeout=LOOK_AGAIN_S)
-        missing = needs.missing()
+        missing = prerequisites.missing()
     if stop.is_set():
         return
-    if why := needs.make_room():
+    if why := prerequisites.make_room():
         log.warning("%s", why)
     from networkd.agent.host import Host  # the netlink library takes a tenth of a second and 12 MB
     from networkd.agent.loop import Loop
-    from networkd.agent.memory import FILE, Memory
     from networkd.agent.metadata import Metadata
+    from networkd.agent.state_file import FILE, Memory
 
     api = ServiceLink.to_api(env, installation)
     space = host_namespace(installation)

@@ -2,7 +2,7 @@
 
 Who asks is the port that has the connection's source address in the network that it came from. The network is known from the interface: each
 has a listener of its own, whose answers leave by it as well. The address is the port's own because no tap lets another one through to here
-(`networkd.plan.guard`). No header of the guest is passed on; the question goes to the Compute API over the link of this host.
+(`networkd.plan.port_security`). No header of the guest is passed on; the question goes to the Compute API over the link of this host.
 A question has been read before it takes one of the places that all share, so a slow guest makes nobody wait but itself.
 """
 
@@ -20,7 +20,7 @@ from core.env import Env
 from core.errors import Refused, Unavailable
 from core.http.server import HttpServer, Request, Response
 from core.rpc.service_client import ServiceLink
-from networkd.agent.inside import within
+from networkd.agent.netns import within
 from networkd.plan.plan import Listener
 
 log = logging.getLogger("ringstack.metadata")

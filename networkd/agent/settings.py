@@ -25,7 +25,7 @@ from core.errors import Corrupt
 from core.installation import Config, Installation
 from core.real import write_durably
 from networkd.plan import values
-from networkd.plan.ground import TRACKED_MAX, TUNNEL_PORT, Ground
+from networkd.plan.host_config import TRACKED_MAX, TUNNEL_PORT, Ground
 
 FILE = "network.json"
 VOLUMES_PORT = "block/port"  # written by blockd, which serves before this agent starts

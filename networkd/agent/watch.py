@@ -15,7 +15,7 @@ import struct
 from collections.abc import Callable, Iterator
 
 from core.env import Env
-from networkd.agent.inside import within
+from networkd.agent.netns import within
 
 HEAD = struct.Struct("=IHHII")  # length, type, flags, sequence, port (netlink(7))
 ATTRIBUTE = struct.Struct("=HH")

@@ -10,7 +10,7 @@ from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import groups
+from networkd.api.listing import View
 from networkd.api.resource import (
     NAMED,
     STANDARD,
@@ -21,11 +21,11 @@ from networkd.api.resource import (
     target_of,
     touch,
 )
-from networkd.changing import changing
+from networkd.converters import SHOWN_ONLY, Attribute, Convert, address_or_cidr, array, cidr
+from networkd.db import security_groups
 from networkd.fault import NetworkFault, bad, in_use, malformed
-from networkd.listing import View
+from networkd.hostsync.invalidation import changing
 from networkd.tables import security_group
-from networkd.values import SHOWN_ONLY, Attribute, Convert, address_or_cidr, array, cidr
 
 
 def prefix(value: Any, name: str) -> str:
@@ -87,7 +87,9 @@ class AddressGroups(Resource):
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
         """Unless rules name it."""
-        if await rows.count(db, groups.RULES, groups.RULES.c.remote_address_group_id == row["id"]):
+        if await rows.count(
+            db, security_groups.RULES, security_groups.RULES.c.remote_address_group_id == row["id"]
+        ):
             raise in_use(
                 "AddressGroupInUse",
                 f"Address group {row['id']} is in use on one or more security group rules.",

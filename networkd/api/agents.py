@@ -12,16 +12,17 @@ from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import hosts, networks, ports, routers, serving
+from networkd.api.listing import View, asked, page
 from networkd.api.resource import Resource, listed
-from networkd.changing import changing
+from networkd.converters import boolean, text, uuid
+from networkd.db import networks, ports, routers
 from networkd.fault import NetworkFault, absent, bad, in_use, malformed
-from networkd.listing import View, asked, page
+from networkd.hostsync import agent_scheduler, hosts
+from networkd.hostsync.agent_scheduler import DHCP_AGENT, L2_AGENT, L3_AGENT, METADATA_AGENT
+from networkd.hostsync.invalidation import changing
 from networkd.service import ZONE, Service
-from networkd.serving import DHCP_AGENT, L2_AGENT, L3_AGENT, METADATA_AGENT
 from networkd.tables import host, port
 from networkd.times import spaced
-from networkd.values import boolean, text, uuid
 
 BINARY = {
     L2_AGENT: "neutron-linuxbridge-agent",
@@ -204,7 +205,7 @@ class Agents:
             if not (agent["admin_state_up"] and agent["_alive"]):
                 raise NetworkFault(404, "InvalidL3Agent", f"Agent {agent['id']} is not usable.")
             async with changing(db, self._service, "router", name):
-                await serving.place_router(db, row, agent["host"])
+                await agent_scheduler.place_router(db, row, agent["host"])
         return NULL
 
     async def drop_router(self, call: Call) -> None:
@@ -219,10 +220,12 @@ class Agents:
                     f"The router {name} is not hosted by L3 agent {agent['id']}.",
                 )
             others = [
-                one for one in await serving.routing_hosts(db, self._service) if one != row["host"]
+                one
+                for one in await agent_scheduler.routing_hosts(db, self._service)
+                if one != row["host"]
             ]
             async with changing(db, self._service, "router", name):
-                await serving.place_router(db, row, others[0] if others else "")
+                await agent_scheduler.place_router(db, row, others[0] if others else "")
 
     async def of_router(self, call: Call) -> dict[str, Any]:
         """The agent on whose host a router lives."""
@@ -242,7 +245,7 @@ class Agents:
 
     async def _serving(self, db: Connection, network_id: str) -> set[str]:
         found = await rows.matching(db, port.port, network_id=network_id, device_owner=ports.DHCP)
-        return {row["host"] for row in found} | await serving.given_hosts(db, network_id)
+        return {row["host"] for row in found} | await agent_scheduler.given_hosts(db, network_id)
 
     async def networks_of(self, call: Call) -> dict[str, Any]:
         """The networks that an agent's host serves."""
@@ -266,8 +269,10 @@ class Agents:
                     "NetworkHostedByDHCPAgent",
                     f"The network {name} has been already hosted by the DHCP Agent {agent['id']}.",
                 )
-            await rows.insert(db, serving.GIVEN, {"network_id": name, "host": agent["host"]})
-            await serving.refresh_dhcp(db, self._service, name, agent["host"])
+            await rows.insert(
+                db, agent_scheduler.GIVEN, {"network_id": name, "host": agent["host"]}
+            )
+            await agent_scheduler.refresh_dhcp(db, self._service, name, agent["host"])
             await self._service.changes.add(db, [name, agent["host"]])
         return NULL
 
@@ -276,16 +281,16 @@ class Agents:
         name = call.variables["network_id"]
         async with self._service.database.write() as db:
             agent = await self._agent(db, call, DHCP_AGENT)
-            if agent["host"] in await serving.hosts_with_guests(db, name):
+            if agent["host"] in await agent_scheduler.hosts_with_guests(db, name):
                 raise bad("Guests of the network are on this host, so it serves the network.")
-            table = serving.GIVEN
+            table = agent_scheduler.GIVEN
             key = (table.c.network_id == name, table.c.host == agent["host"])
             if not await rows.delete(db, table, *key):
                 raise in_use(
                     "NetworkNotHostedByDhcpAgent",
                     f"The network {name} is not hosted by the DHCP agent {agent['id']}.",
                 )
-            await serving.refresh_dhcp(db, self._service, name, agent["host"])
+            await agent_scheduler.refresh_dhcp(db, self._service, name, agent["host"])
             await self._service.changes.add(db, [name, agent["host"]])
 
     async def of_network(self, call: Call) -> dict[str, Any]:

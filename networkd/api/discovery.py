@@ -6,7 +6,7 @@ from typing import Any
 
 from core.api.call import Call
 from core.api.route import OWN, PUBLIC, Route
-from networkd.extensions import EXTENSIONS, shown
+from networkd.api.extensions import EXTENSIONS, shown
 from networkd.fault import NetworkFault
 
 COLLECTIONS = {

@@ -12,7 +12,7 @@ from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection, changed, happened
 from core.sql.rows import Row
-from networkd import floating, hosts, networks, ports
+from networkd.api.listing import View
 from networkd.api.resource import (
     STANDARD,
     TAGGED,
@@ -22,13 +22,8 @@ from networkd.api.resource import (
     touch,
 )
 from networkd.api.subnets import visible_network
-from networkd.fault import absent, bad, in_use
-from networkd.floating import Inside
-from networkd.listing import View
-from networkd.port import Forwarding
-from networkd.states import ERROR
-from networkd.tables import port, router
-from networkd.values import (
+from networkd.contract import Forwarding
+from networkd.converters import (
     REQUIRED,
     SHOWN_ONLY,
     UNSET,
@@ -44,6 +39,12 @@ from networkd.values import (
     uuid,
     wrong,
 )
+from networkd.db import floating_ips, networks, ports
+from networkd.db.floating_ips import Inside
+from networkd.fault import absent, bad, in_use
+from networkd.hostsync import hosts
+from networkd.states import ERROR
+from networkd.tables import port, router
 
 SHIFTED_MAX = 1000
 DETAILS = (
@@ -100,7 +101,7 @@ class FloatingIps(Resource):
         troubled = {row["id"] for row in found if row["id"] in faults}
         forwarded: dict[str, list[View]] = {}
         for part in ports.pieces(row["id"] for row in found):
-            for one in await floating.forwardings_of(db, *part):
+            for one in await floating_ips.forwardings_of(db, *part):
                 forwarded.setdefault(one["floatingip_id"], []).append(summary(one))
                 if one["id"] in faults:
                     troubled.add(one["floatingip_id"])
@@ -153,7 +154,7 @@ class FloatingIps(Resource):
         }
         if ":" in wanted.get("ip_address", ""):
             raise bad("A floating IP is an IPv4 address.")
-        held, found = await floating.outside_port(db, self.service, name, wanted)
+        held, found = await floating_ips.outside_port(db, self.service, name, wanted)
         inside = await self._inside_of(db, context, {**given, "id": ""}, given)
         row = {
             **self.new_row(given),
@@ -188,7 +189,7 @@ class FloatingIps(Resource):
                 f"Cannot process floating IP association with port {port_id}, since that is owned by a different project"
             )
         network_id = row["floating_network_id"]
-        return await floating.point(db, network_id, inner, text_, own=row["id"])
+        return await floating_ips.point(db, network_id, inner, text_, own=row["id"])
 
     async def update(self, db: Connection, context: RequestContext, row: Row, given: Row) -> None:
         """`port_id` null lets go of the port."""
@@ -197,7 +198,7 @@ class FloatingIps(Resource):
             given = {"port_id": None}
         if "port_id" in given or "fixed_ip_address" in given:
             wanted = {"port_id": row["port_id"], **given}
-            forwards = await floating.forwardings_of(db, row["id"])
+            forwards = await floating_ips.forwardings_of(db, row["id"])
             if wanted["port_id"] and forwards:
                 raise in_use(
                     "FipAssociated",
@@ -219,12 +220,12 @@ class FloatingIps(Resource):
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:
         """With its port, unless it forwards ports."""
         del context
-        if await floating.forwardings_of(db, row["id"]):
+        if await floating_ips.forwardings_of(db, row["id"]):
             raise in_use(
                 "FipInUseByPortForwarding",
                 f"Floating IP {row['id']} in use by Port Forwarding resources.",
             )
-        await floating.remove(db, row)
+        await floating_ips.remove(db, row)
         await ports.tell(db, self.service, Event.AFTER_UPDATE, row["port_id"])
 
 
@@ -353,9 +354,9 @@ class Forwardings(Resource):
             raise bad(f"Port {inner['id']} does not have the IPv4 address {wanted or 'needed'}.")
         row["internal_ip_address"] = four[0].address
         outside = parent["floating_network_id"]
-        router_id = await floating.router_between(db, outside, inner["id"], four[0])
+        router_id = await floating_ips.router_between(db, outside, inner["id"], four[0])
         await self._check_unpointed(db, inner["id"], four[0].address)
-        others = await floating.forwardings_of(db, parent["id"])
+        others = await floating_ips.forwardings_of(db, parent["id"])
         if (
             shifted(row) + sum(shifted(one) for one in others if one["id"] != row["id"])
             > SHIFTED_MAX
@@ -382,7 +383,7 @@ class Forwardings(Resource):
                     f"Port forwarding {other['id']} leads to some of these inner ports already."
                 )
         await ports.change_floating(
-            db, {"router_id": router_id}, floating.TABLE.c.id == parent["id"]
+            db, {"router_id": router_id}, floating_ips.TABLE.c.id == parent["id"]
         )
         await touch(db, self.service, router.floatingip, parent["id"])
 
@@ -420,8 +421,8 @@ class Forwardings(Resource):
         """The last one lets go of the router."""
         await super().delete(db, context, row)
         name = row["floatingip_id"]
-        if not await floating.forwardings_of(db, name):
-            await ports.change_floating(db, {"router_id": None}, floating.TABLE.c.id == name)
+        if not await floating_ips.forwardings_of(db, name):
+            await ports.change_floating(db, {"router_id": None}, floating_ips.TABLE.c.id == name)
         await touch(db, self.service, router.floatingip, name)
 
 

@@ -12,9 +12,9 @@ import msgspec
 from core.api.call import Answer, Call
 from core.api.fault import forbidden
 from core.api.route import Route
-from networkd import held, hosts
+from networkd.contract import HostReport, HostState
 from networkd.fault import absent, bad, malformed
-from networkd.port import HostReport, HostState
+from networkd.hostsync import hosts, sent_state
 from networkd.service import Service
 
 NAME = re.compile(r"[A-Za-z0-9._-]{1,200}")
@@ -25,7 +25,7 @@ LOOKS_AT_ONCE = 2
 
 
 class Seen(NamedTuple):
-    """What a host should have, as far as it needs to be remembered (`networkd.hosts.Look`)."""
+    """What a host should have, as far as it needs to be remembered (`networkd.hostsync.hosts.Look`)."""
 
     version: str
     things: frozenset[str]
@@ -104,7 +104,7 @@ class Hosts:
         self._service.told.remember(found.state, found.number)
         if not found.state.own <= found.held:
             async with self._service.database.write() as db:
-                await held.remember(db, name, found.state.own)
+                await sent_state.remember(db, name, found.state.own)
         until_s = asyncio.get_running_loop().time() + LOOK_EVERY_S
         self._seen[name] = Seen(found.state.version, found.things, found.number, until_s)
         return found.state

@@ -11,16 +11,9 @@ from core.api.context import RequestContext
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import floating, groups, hosts, networks, ports, subnets
+from networkd.api.listing import View
 from networkd.api.resource import NAMED, STANDARD, TAGGED, Conditions, Resource, standard_view
-from networkd.fault import bad, in_use, invalid
-from networkd.listing import View
-from networkd.networks import FLAT, LOCAL, VXLAN
-from networkd.service import UNDERLAY_MTU, VXLAN_NUMBERS, VXLAN_OVERHEAD, ZONE
-from networkd.states import ACTIVE, ERROR
-from networkd.subnets import MTU_MIN
-from networkd.tables import network, port, router
-from networkd.values import (
+from networkd.converters import (
     SHOWN_ONLY,
     Attribute,
     array,
@@ -32,6 +25,14 @@ from networkd.values import (
     optional,
     plain,
 )
+from networkd.db import floating_ips, networks, ports, security_groups, subnets
+from networkd.db.networks import FLAT, LOCAL, VXLAN
+from networkd.db.subnets import MTU_MIN
+from networkd.fault import bad, in_use, invalid
+from networkd.hostsync import hosts
+from networkd.service import UNDERLAY_MTU, VXLAN_NUMBERS, VXLAN_OVERHEAD, ZONE
+from networkd.states import ACTIVE, ERROR
+from networkd.tables import network, port, router
 
 TYPE, PHYSICAL, NUMBER = (
     "provider:network_type",
@@ -138,7 +139,7 @@ class Networks(Resource):
         ]
         await rows.insert_all(db, self.table, made)
         for project_id in {one["project_id"] for one in given} - {""}:
-            await groups.ensure_default(db, self.service, project_id)
+            await security_groups.ensure_default(db, self.service, project_id)
         return [str(row["id"]) for row in made]
 
     async def create(self, db: Connection, context: RequestContext, given: Row) -> str:
@@ -150,7 +151,7 @@ class Networks(Resource):
         row = self._new_network(given, segment, await networks.carried(db))
         await rows.insert(db, self.table, row)
         if given["project_id"]:
-            await groups.ensure_default(db, self.service, given["project_id"])
+            await security_groups.ensure_default(db, self.service, given["project_id"])
         return str(row["id"])
 
     def _new_network(self, given: Row, segment: Row, carried: Mapping[str, int]) -> Row:
@@ -246,8 +247,8 @@ class Networks(Resource):
         """With its subnets, its own ports, and floating addresses that point nowhere."""
         del context
         await networks.check_unused(db, row["id"])
-        for one in await rows.matching(db, floating.TABLE, floating_network_id=row["id"]):
-            await floating.remove(db, one)
+        for one in await rows.matching(db, floating_ips.TABLE, floating_network_id=row["id"]):
+            await floating_ips.remove(db, one)
         await rows.delete(db, self.table, self.table.c.id == row["id"])
 
 

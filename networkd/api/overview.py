@@ -12,10 +12,10 @@ from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import networks, ports
-from networkd.addresses import number
+from networkd.api.listing import View, asked, page
 from networkd.api.resource import listed
-from networkd.listing import View, asked, page
+from networkd.db import networks, ports
+from networkd.ipam.addresses import number
 from networkd.service import ZONE, Service
 from networkd.tables import network
 

@@ -10,11 +10,11 @@ from core.api.call import Call
 from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
-from networkd import quotas
 from networkd.api.resource import PROJECT
+from networkd.converters import boolean, integer
+from networkd.db import quotas
 from networkd.fault import NetworkFault, bad, malformed
 from networkd.service import Service
-from networkd.values import boolean, integer
 
 LIMIT = integer(-1)
 

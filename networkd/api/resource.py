@@ -22,13 +22,13 @@ from core.cooperative_yield import in_turns
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import quotas
-from networkd.changing import changing, tell
+from networkd.api.listing import Page, View, asked, chosen, page, truth
+from networkd.converters import SHOWN_ONLY, Attribute, array, decoded, plain, text
+from networkd.db import quotas
 from networkd.fault import NetworkFault, absent, bad, malformed
-from networkd.listing import Page, View, asked, chosen, page, truth
+from networkd.hostsync.invalidation import changing, tell
 from networkd.service import Service
 from networkd.times import instant
-from networkd.values import SHOWN_ONLY, Attribute, array, decoded, plain, text
 
 Conditions = Sequence[sa.ColumnElement[bool]]
 

@@ -11,7 +11,7 @@ from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import hosts, networks, ports, routers, serving, subnets
+from networkd.api.listing import View
 from networkd.api.networks import ZONES
 from networkd.api.resource import (
     NAMED,
@@ -24,14 +24,7 @@ from networkd.api.resource import (
     touch,
 )
 from networkd.api.subnets import visible_network
-from networkd.changing import changing
-from networkd.fault import NetworkFault, absent, bad, in_use, malformed
-from networkd.listing import View
-from networkd.ports import INTERFACE
-from networkd.service import ZONE
-from networkd.states import ACTIVE, ERROR
-from networkd.tables import router
-from networkd.values import (
+from networkd.converters import (
     SHOWN_ONLY,
     UNSET,
     Attribute,
@@ -45,6 +38,14 @@ from networkd.values import (
     record,
     uuid,
 )
+from networkd.db import networks, ports, routers, subnets
+from networkd.db.ports import INTERFACE
+from networkd.fault import NetworkFault, absent, bad, in_use, malformed
+from networkd.hostsync import agent_scheduler, hosts
+from networkd.hostsync.invalidation import changing
+from networkd.service import ZONE
+from networkd.states import ACTIVE, ERROR
+from networkd.tables import router
 
 OUTSIDE = record({"subnet_id": uuid, "ip_address": address})
 INFO = record(
@@ -248,7 +249,7 @@ class Routers(Resource):
                 await self._check_leave(db, call, network_id, f"network {network_id}")
                 subnet_ids = await routers.add_port(db, self.service, row, made)
                 if made["host"]:
-                    await serving.refresh_dhcp(db, self.service, network_id, made["host"])
+                    await agent_scheduler.refresh_dhcp(db, self.service, network_id, made["host"])
             await touch(db, self.service, self.table, row["id"])
         return _told(row, made, subnet_ids)
 

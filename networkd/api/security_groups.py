@@ -11,7 +11,8 @@ from core.api.context import RequestContext
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import groups, quotas, security
+from networkd import security
+from networkd.api.listing import View
 from networkd.api.resource import (
     STANDARD,
     TAGGED,
@@ -19,11 +20,7 @@ from networkd.api.resource import (
     standard_view,
     touch,
 )
-from networkd.fault import absent, in_use
-from networkd.groups import DEFAULT
-from networkd.listing import View
-from networkd.tables import port, security_group
-from networkd.values import (
+from networkd.converters import (
     REQUIRED,
     SHOWN_ONLY,
     Attribute,
@@ -34,6 +31,10 @@ from networkd.values import (
     text,
     uuid,
 )
+from networkd.db import quotas, security_groups
+from networkd.db.security_groups import DEFAULT
+from networkd.fault import absent, in_use
+from networkd.tables import port, security_group
 
 
 def rule_view(row: Row, group: Row) -> View:
@@ -83,14 +84,14 @@ class SecurityGroups(Resource):
         if not project_id:
             return
         async with self.service.database.read() as db:
-            found = await groups.default_of(db, project_id)
+            found = await security_groups.default_of(db, project_id)
         if found is None:
             async with self.service.database.write() as db:
-                await groups.ensure_default(db, self.service, project_id)
+                await security_groups.ensure_default(db, self.service, project_id)
 
     async def shown(self, db: Connection, found: list[Row]) -> list[View]:
         """With their rules."""
-        rules = await groups.rules_of(db, [row["id"] for row in found])
+        rules = await security_groups.rules_of(db, [row["id"] for row in found])
         return [
             {
                 **standard_view(row),
@@ -114,11 +115,13 @@ class SecurityGroups(Resource):
                 "SecurityGroupDefaultAlreadyExists", "Default security group already exists."
             )
         if given["project_id"]:
-            await groups.ensure_default(db, self.service, given["project_id"])
-        await quotas.check(db, given["project_id"], "security_group_rule", len(groups.ETHERTYPES))
+            await security_groups.ensure_default(db, self.service, given["project_id"])
+        await quotas.check(
+            db, given["project_id"], "security_group_rule", len(security_groups.ETHERTYPES)
+        )
         row = {**self.new_row(given), "is_default": False}
         await rows.insert(db, self.table, row)
-        await groups.add_first_rules(db, self.service, row)
+        await security_groups.add_first_rules(db, self.service, row)
         return str(row["id"])
 
     async def update(self, db: Connection, context: RequestContext, row: Row, given: Row) -> None:
@@ -145,7 +148,9 @@ class SecurityGroups(Resource):
                 "Insufficient rights for removing default security group.",
             )
         await self._check_unused(db, row)
-        await rows.delete(db, groups.RULES, groups.RULES.c.remote_group_id == row["id"])
+        await rows.delete(
+            db, security_groups.RULES, security_groups.RULES.c.remote_group_id == row["id"]
+        )
         await rows.delete(db, self.table, self.table.c.id == row["id"])
 
 
@@ -197,7 +202,7 @@ class SecurityGroupRules(Resource):
     ) -> Sequence[str]:
         """Once each: a rule that says the same is refused. What they have in common is read once."""
         group_ids = {one["security_group_id"] for one in given}
-        held = await groups.rules_of(db, list(group_ids))
+        held = await security_groups.rules_of(db, list(group_ids))
         made = []
         for one in given:
             security.check(one)
@@ -225,7 +230,7 @@ class SecurityGroupRules(Resource):
         """A group that the caller may see; a request looks once. Raises Fault 404."""
         about = ("security_group", name)
         if about not in context.known:
-            group = await groups.get(db, name)
+            group = await security_groups.get(db, name)
             if not context.may("get_security_group", of=group):
                 raise absent("Security group", group["id"])
             context.known[about] = group

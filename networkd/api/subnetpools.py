@@ -11,8 +11,7 @@ from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import subnets
-from networkd.addresses import outside, without
+from networkd.api.listing import View
 from networkd.api.resource import (
     NAMED,
     STANDARD,
@@ -24,10 +23,7 @@ from networkd.api.resource import (
     target_of,
     touch,
 )
-from networkd.fault import bad, in_use, malformed
-from networkd.listing import View
-from networkd.tables import network
-from networkd.values import (
+from networkd.converters import (
     REQUIRED,
     SHOWN_ONLY,
     Attribute,
@@ -38,6 +34,10 @@ from networkd.values import (
     nothing_but,
     optional,
 )
+from networkd.db import subnets
+from networkd.fault import bad, in_use, malformed
+from networkd.ipam.addresses import outside, without
+from networkd.tables import network
 
 PREFIXES = array(cidr, unique=False)
 LENGTH = integer(0, 128)

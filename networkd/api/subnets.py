@@ -12,8 +12,7 @@ from core.api.context import RequestContext
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import networks, ports, routers, serving, subnets
-from networkd.addresses import check_pools, default_gateway, default_pools
+from networkd.api.listing import View
 from networkd.api.resource import (
     NAMED,
     STANDARD,
@@ -23,10 +22,7 @@ from networkd.api.resource import (
     standard_view,
     touch,
 )
-from networkd.fault import absent, bad, invalid
-from networkd.listing import View
-from networkd.tables import network
-from networkd.values import (
+from networkd.converters import (
     REQUIRED,
     SHOWN_ONLY,
     Attribute,
@@ -42,6 +38,11 @@ from networkd.values import (
     record,
     uuid,
 )
+from networkd.db import networks, ports, routers, subnets
+from networkd.fault import absent, bad, invalid
+from networkd.hostsync import agent_scheduler
+from networkd.ipam.addresses import check_pools, default_gateway, default_pools
+from networkd.tables import network
 
 VERSION = integer(4, 6)
 MODES = choice("slaac", "dhcpv6-stateful", "dhcpv6-stateless")
@@ -185,7 +186,7 @@ class Subnets(Resource):
         return str(row["id"])
 
     async def _follow(self, db: Connection, network_id: str) -> None:
-        await serving.refresh_dhcp(db, self.service, network_id)
+        await agent_scheduler.refresh_dhcp(db, self.service, network_id)
         await touch(db, self.service, network.network, network_id)
 
     async def update(self, db: Connection, context: RequestContext, row: Row, given: Row) -> None:
@@ -205,7 +206,7 @@ class Subnets(Resource):
             columns["allocation_pools"] = check_pools(net, pools, after["gateway_ip"])
         await rows.update(db, self.table, row["id"], columns)
         if after["enable_dhcp"] != row["enable_dhcp"]:
-            await serving.refresh_dhcp(db, self.service, row["network_id"])
+            await agent_scheduler.refresh_dhcp(db, self.service, row["network_id"])
         await touch(db, self.service, network.network, row["network_id"])
 
     async def delete(self, db: Connection, context: RequestContext, row: Row) -> None:

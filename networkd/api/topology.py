@@ -9,17 +9,17 @@ from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import networks, ports, routers
 from networkd.api.networks import Networks
 from networkd.api.resource import PROJECT
 from networkd.api.routers import Routers
 from networkd.api.subnets import Subnets
+from networkd.converters import decoded
+from networkd.db import networks, ports, routers
+from networkd.db.ports import INTERFACE
+from networkd.db.subnets import POOLS
 from networkd.fault import NetworkFault, bad
-from networkd.ports import INTERFACE
 from networkd.service import Service
-from networkd.subnets import POOLS
 from networkd.tables import topology
-from networkd.values import decoded
 
 TABLE = topology.topology
 NAME = "auto_allocated_network"

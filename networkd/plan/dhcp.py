@@ -11,9 +11,9 @@ from ipaddress import ip_address, ip_network
 from typing import NamedTuple
 
 from networkd import dhcp_options
+from networkd.contract import Network, Port, Subnet
 from networkd.plan import names, values
 from networkd.plan.plan import Service
-from networkd.port import Network, Port, Subnet
 
 DOMAIN = "openstacklocal"
 LEASE_S = 86_400

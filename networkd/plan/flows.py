@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from networkd.plan.translation import own_address
-from networkd.port import Router
+from networkd.contract import Router
+from networkd.plan.nat import own_address
 
 ANY_PORT = -1
 

@@ -14,11 +14,11 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from networkd.contract import Group, Port, Rule
 from networkd.plan import names, values
-from networkd.plan.guard import one_of, sources
-from networkd.plan.owners import BEGAN, COUNTED, SPOKEN_TO, marked
+from networkd.plan.conntrack_limits import BEGAN, COUNTED, SPOKEN_TO, marked
 from networkd.plan.plan import Table
-from networkd.port import Group, Port, Rule
+from networkd.plan.port_security import one_of, sources
 from networkd.protocols import number_of
 
 FAMILY, NAME = "inet", "rs_groups"

@@ -8,8 +8,8 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable
 
+from networkd.contract import tap_name
 from networkd.plan.values import identifier
-from networkd.port import tap_name
 
 KINDS = ("br", "vx", "tap", "leg", "phy", "port")  # of interfaces in namespaces of ours
 NUMBERS = 0x7FFF  # marks and zones are 1 … this

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import ip_address, ip_network
 
-from networkd.plan import answering, names, values
-from networkd.plan.ground import Ground
+from networkd.contract import Network, Port
+from networkd.plan import metadata_limits, names, values
+from networkd.plan.host_config import Ground
 from networkd.plan.plan import BRIDGE, TAP, VETH, VXLAN, Link, Path, Space
-from networkd.port import Network, Port
 
 METADATA = "169.254.169.254/32"
 SETTINGS = {  # of a namespace that answers but never forwards, and takes no advice
@@ -149,7 +149,7 @@ def service_space(network: Network, ground: Ground) -> Space | None:
         addresses={device: own, "lo": frozenset({METADATA})},
         paths=frozenset(_default(network, port, device)),
         settings=SETTINGS,
-        tables=(answering.table(),),
+        tables=(metadata_limits.table(),),
     )
 
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import msgspec
 
+from networkd.contract import Network, Router
 from networkd.plan import names
-from networkd.port import Network, Router
 
 BRIDGE, VETH, VXLAN, TAP = "bridge", "veth", "vxlan", "tun"  # as the kernel calls them
 MACHINE = ""  # the name of the machine's own namespace

@@ -7,11 +7,11 @@ from ipaddress import ip_address, ip_network
 
 import msgspec
 
-from networkd.plan import names, sources, translation, values
-from networkd.plan.ground import Ground
+from networkd.contract import Network, Route, Router, RouterPort
+from networkd.plan import names, nat, reverse_path, values
+from networkd.plan.host_config import Ground
 from networkd.plan.network import METADATA, leg, mtu
 from networkd.plan.plan import VETH, Link, Path, Space
-from networkd.port import Network, Route, Router, RouterPort
 
 DEFAULT = {4: "0.0.0.0/0", 6: "::/0"}
 SETTINGS = {
@@ -141,5 +141,5 @@ def space(router: Router, networks: dict[str, Network], ground: Ground) -> Space
         addresses=addresses,
         paths=frozenset(one for one in paths(router) if one.link in links),
         settings=SETTINGS,
-        tables=(translation.table(router, sources.lines(known, networks)),),
+        tables=(nat.table(router, reverse_path.lines(known, networks)),),
     )

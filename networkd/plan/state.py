@@ -14,22 +14,22 @@ from typing import TypeVar
 
 import msgspec
 
+from networkd.contract import Group, HostState, Network, Port, Router, is_guest
 from networkd.plan import (
-    advertising,
+    conntrack_limits,
     dhcp,
     groups,
-    guard,
-    machine,
+    host_firewall,
     names,
     network,
-    owners,
+    port_security,
     router,
-    translation,
+    router_advertisements,
     values,
 )
-from networkd.plan.ground import Ground
+from networkd.plan import nat as translation
+from networkd.plan.host_config import Ground
 from networkd.plan.plan import MACHINE, TAP, VXLAN, Link, Listener, Plan, Service, Space, Table
-from networkd.port import Group, HostState, Network, Port, Router, is_guest
 
 Thing = TypeVar("Thing", Network, Router)
 Part = TypeVar("Part")
@@ -125,7 +125,7 @@ class Draft:
         """A guest's tap; with rules only when they can be made."""
         try:
             link = network.tap(one, port)
-            (guard.sending if port.guarded else guard.unguarded)(1, port)
+            (port_security.sending if port.guarded else port_security.unguarded)(1, port)
         except ValueError as error:
             self.faults[port.id] = str(error)
             return
@@ -144,7 +144,7 @@ class Draft:
         )
         space = router.space(one, self.networks, self.ground)
         links = router.host_links(one, self.networks)
-        service = advertising.service(one, self.networks, space.name)
+        service = router_advertisements.service(one, self.networks, space.name)
         self.links |= links
         self.spaces[space.name] = space
         if service is not None:
@@ -193,16 +193,16 @@ class Draft:
             if link.kind != TAP:
                 exits[link.master].append(link.name)
         return (
-            guard.table(
+            port_security.table(
                 self.guests,
                 numbers,
                 served,
-                guard.Tunnels(frozenset(nodes), self.ground.tunnel_port, widths),
+                port_security.Tunnels(frozenset(nodes), self.ground.tunnel_port, widths),
                 self.legs,
                 exits,
             ),
             groups.table(guarded, numbers, self.good_groups(members), members, zones),
-            owners.table(
+            conntrack_limits.table(
                 self.guests, numbers, self.networks.values(), self.ground.tracked_max, self.legs
             ),
         )
@@ -249,16 +249,16 @@ def plan(
         draft.host,
         links=draft.links,
         floods=draft.floods,
-        settings=network.HOST_SETTINGS | owners.SETTINGS,
+        settings=network.HOST_SETTINGS | conntrack_limits.SETTINGS,
         tables=draft.tables(),
     )
-    nat = machine.translated(ground, draft.machine_addresses.values())
+    nat = host_firewall.translated(ground, draft.machine_addresses.values())
     own = Space(
         MACHINE,
         links=draft.machine_links,
         addresses=draft.machine_addresses,
-        settings=machine.SETTINGS if nat else {},
-        tables=(machine.table(ground, draft.links, draft.floods, nat),),
+        settings=host_firewall.SETTINGS if nat else {},
+        tables=(host_firewall.table(ground, draft.links, draft.floods, nat),),
     )
     return Plan(
         state.version,

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from ipaddress import ip_interface
 
 from networkd.plan import names, values
-from networkd.plan.ground import Ground
+from networkd.plan.host_config import Ground
 from networkd.plan.plan import Link
 
 OVERHEAD = {4: 50, 6: 70}  # outer IP, UDP, VXLAN, inner Ethernet

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from core.sql.database import Connection
-from networkd.hosts import look, record
-from networkd.port import HostReport
+from networkd.contract import HostReport
+from networkd.hostsync.hosts import look, record
 from tests.compute_site import ComputeSite
 
 NETWORKING = "/network/v2.0"

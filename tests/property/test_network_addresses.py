@@ -12,8 +12,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from core.api.fault import Fault
-from networkd import listing, protocols, security, values
-from networkd.addresses import (
+from networkd import converters, protocols, security
+from networkd.api import listing
+from networkd.contract import HostState
+from networkd.hostsync.desired_state import Rows, compose
+from networkd.ipam.addresses import (
     Asking,
     Space,
     allocate,
@@ -29,8 +32,6 @@ from networkd.addresses import (
     space_of,
     without,
 )
-from networkd.port import HostState
-from networkd.state import Rows, compose
 
 MAC = "fa:16:3e:00:00:01"
 NETS_V4 = st.builds(
@@ -176,22 +177,22 @@ def test_prefixes_without_others_hold_the_rest(nets: list[str], gone: list[str])
 
 
 CONVERTERS = [
-    values.text(20),
-    values.plain(20),
-    values.boolean,
-    values.integer(0, 9),
-    values.choice("a", 4),
-    values.uuid,
-    values.address,
-    values.cidr,
-    values.address_or_cidr,
-    values.mac,
-    values.dns_name,
-    values.dns_domain,
-    values.array(values.address),
-    values.record({"a": values.address}, "a"),
-    values.plain_object,
-    values.optional(values.cidr),
+    converters.text(20),
+    converters.plain(20),
+    converters.boolean,
+    converters.integer(0, 9),
+    converters.choice("a", 4),
+    converters.uuid,
+    converters.address,
+    converters.cidr,
+    converters.address_or_cidr,
+    converters.mac,
+    converters.dns_name,
+    converters.dns_domain,
+    converters.array(converters.address),
+    converters.record({"a": converters.address}, "a"),
+    converters.plain_object,
+    converters.optional(converters.cidr),
     security.protocol,
     security.ethertype,
     security.prefix,
@@ -215,7 +216,7 @@ def test_converters_take_or_refuse(value: Any) -> None:
 def test_plain_texts_are_one_line(value: str) -> None:
     """What passes cannot begin another line, whoever reads it."""
     try:
-        found = values.plain()(value, "x")
+        found = converters.plain()(value, "x")
     except Fault:
         return
     assert len(found.splitlines()) <= 1

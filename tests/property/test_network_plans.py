@@ -12,7 +12,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from networkd import dhcp_options
-from networkd.plan.ground import Ground
+from networkd.plan.host_config import Ground
 from networkd.plan.state import plan
 from networkd.protocols import NUMBERS
 from tests.network_site import Item, NetworkSite

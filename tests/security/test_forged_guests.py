@@ -15,8 +15,8 @@ from contextlib import suppress
 
 import pytest
 
-from networkd.agent.inside import tool, within
-from networkd.port import (
+from networkd.agent.netns import tool, within
+from networkd.contract import (
     Address,
     AllowedPair,
     FloatingAddress,

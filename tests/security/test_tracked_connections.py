@@ -18,9 +18,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from networkd.agent.inside import tool, within
-from networkd.plan.ground import Ground
-from networkd.plan.owners import NAME
+from networkd.agent.netns import tool, within
+from networkd.plan.conntrack_limits import NAME
+from networkd.plan.host_config import Ground
 from networkd.plan.state import plan
 from networkd.plan.step import Rules, transaction
 from networkd.port_api import PortAPI

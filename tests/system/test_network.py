@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from core.errors import Refused
-from networkd.agent.inside import tool
+from networkd.agent.netns import tool
 from sim import live_network
 from sim.live_network import NAMESPACES, PREFIX, Network
 

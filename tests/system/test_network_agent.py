@@ -16,8 +16,8 @@ import msgspec
 import pytest
 
 from core.runtime.netns import named
-from networkd.agent.inside import tool, within
-from networkd.port import (
+from networkd.agent.netns import tool, within
+from networkd.contract import (
     Address,
     AllowedPair,
     DhcpOption,

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from networkd.agent.inside import tool, within
+from networkd.agent.netns import tool, within
 from tests.network_cloud import Cloud, cloud
 from tests.network_lab import Guest, Host, run, until
 

@@ -11,12 +11,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 
 from networkd.agent.dnsmasq import configuration
-from networkd.agent.inside import tool
-from networkd.plan.ground import Ground
+from networkd.agent.netns import tool
+from networkd.contract import HostState
+from networkd.plan.host_config import Ground
 from networkd.plan.plan import Plan
 from networkd.plan.state import plan
 from networkd.plan.step import Rules, transaction
-from networkd.port import HostState
 from tests.network_lab import install, run
 from tests.network_states import states
 

@@ -11,8 +11,8 @@ import pytest
 
 from core.sql import change_log
 from core.sql.database import Database
-from networkd import hosts
-from networkd.hosts import Look
+from networkd.hostsync import hosts
+from networkd.hostsync.hosts import Look
 from networkd.service import Service
 from tests.network_site import NetworkSite
 from tests.postgres import PostgresServer

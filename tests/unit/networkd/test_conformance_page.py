@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
-from networkd.extensions import EXTENSIONS
+from networkd.api.extensions import EXTENSIONS
 from tests.network_site import NetworkSite
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-network.md"

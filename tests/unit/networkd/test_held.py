@@ -11,10 +11,10 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.rows import Row
-from networkd.agent.memory import Memory
-from networkd.plan.ground import Ground
+from networkd.agent.state_file import Memory
+from networkd.contract import HostState
+from networkd.plan.host_config import Ground
 from networkd.plan.state import plan
-from networkd.port import HostState
 from networkd.tables import host as tables
 from networkd.tables import metadata
 from tests.network_ports import do

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from networkd.port import HostState
+from networkd.contract import HostState
 from tests.network_site import Item, NetworkSite
 
 

@@ -12,11 +12,11 @@ import pytest
 import sqlalchemy as sa
 
 from core.sql import rows
-from networkd import ports
-from networkd.addresses import Choice, Space
-from networkd.allocation import free_in
+from networkd.db import ports
+from networkd.db.ports import Wish
+from networkd.ipam.addresses import Choice, Space
+from networkd.ipam.allocation import free_in
 from networkd.port_api import Binding
-from networkd.ports import Wish
 from tests.network_ports import Act, do
 from tests.network_site import PROJECTS, Item, NetworkSite
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from networkd import security
+from networkd.contract import Rule
 from networkd.plan import groups
-from networkd.port import Rule
 from networkd.protocols import NUMBERS
 from tests.network_site import NetworkSite
 

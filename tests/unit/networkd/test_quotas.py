@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from networkd.quotas import DEFAULTS
+from networkd.db.quotas import DEFAULTS
 from tests.network_site import NetworkSite
 
 OWN = "d" * 32

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from core.api.route import OWN, PUBLIC
-from networkd.extensions import EXTENSIONS
+from networkd.api.extensions import EXTENSIONS
 from networkd.rules import RULES
 from tests.network_site import NetworkSite
 

@@ -7,7 +7,7 @@ from ipaddress import ip_interface
 import msgspec
 
 from networkd.plan import step as steps_of
-from networkd.plan.difference import NOTHING, Seen, steps
+from networkd.plan.diff import NOTHING, Seen, steps
 from networkd.plan.plan import MACHINE, VETH, Link, Path, Plan
 
 

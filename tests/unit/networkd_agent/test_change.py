@@ -6,12 +6,12 @@ import re
 
 from hypothesis import given, settings
 
+from networkd.contract import HostState
 from networkd.plan.change import Part, change, parts_of
-from networkd.plan.ground import Ground
+from networkd.plan.host_config import Ground
 from networkd.plan.plan import Table
 from networkd.plan.state import plan
 from networkd.plan.step import Rules, transaction
-from networkd.port import HostState
 from tests.network_states import states
 
 GROUND = Ground("rs-12345678", tunnel_address="192.0.2.1")

@@ -5,8 +5,9 @@ from __future__ import annotations
 import msgspec
 from hypothesis import given, settings
 
-from networkd.plan.difference import NOTHING, Seen, alike, clashes, is_ours, steps
-from networkd.plan.ground import Ground
+from networkd.contract import HostState
+from networkd.plan.diff import NOTHING, Seen, alike, clashes, is_ours, steps
+from networkd.plan.host_config import Ground
 from networkd.plan.plan import MACHINE, VETH, VXLAN, Link, Path, Space, Table
 from networkd.plan.state import plan
 from networkd.plan.step import (
@@ -18,7 +19,6 @@ from networkd.plan.step import (
     SetLink,
     SetRoute,
 )
-from networkd.port import HostState
 from tests.network_states import states
 from tests.unit.networkd_agent.model_kernel import ModelKernel
 

@@ -18,8 +18,8 @@ from networkd.agent.dnsmasq import (
     process_of,
     replace,
 )
-from networkd.plan import advertising, dhcp
-from networkd.port import Address, DhcpOption, Network, Port, Route, Router, RouterPort, Subnet
+from networkd.contract import Address, DhcpOption, Network, Port, Route, Router, RouterPort, Subnet
+from networkd.plan import dhcp, router_advertisements
 from tests.network_states import uuid
 
 NET, SUB, SUB6 = uuid(1, 1), uuid(2, 1), uuid(3, 1)
@@ -175,7 +175,9 @@ def test_a_large_subnet_of_version_6_has_a_range_wherever_somebody_is() -> None:
     assert found == [["2001:db8::", "static", "64"], ["2001:db8:0:7::", "static", "64"]]
     leg = RouterPort(uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("2001:db8::1", 48),))
     narrow = msgspec.structs.replace(network(subnet), mtu=1250)
-    service = advertising.service(Router(uuid(4, 1), ports=(leg,)), {NET: narrow}, "space")
+    service = router_advertisements.service(
+        Router(uuid(4, 1), ports=(leg,)), {NET: narrow}, "space"
+    )
     assert service is not None
     assert "dhcp-range=2001:db8::,static,64,1800s" in service.config
     assert any(",mtu:1280," in line for line in service.config)
@@ -222,18 +224,20 @@ def test_routers_advertise_what_their_subnets_want() -> None:
         uuid(8, 1), NET, "fa:16:3e:00:00:ff", (("2001:db8::1", 64),), ("2001:db8::/64",)
     )
     router = Router(uuid(4, 1), ports=(leg,))
-    service = advertising.service(router, {NET: network(subnet)}, "space")
+    service = router_advertisements.service(router, {NET: network(subnet)}, "space")
     assert service is not None
     assert "dhcp-range=2001:db8::,ra-only,64,1800s" in service.config
     told = f"tag:port{leg.port_id[:11]},option6:dns-server,[2001:db8:53::1],[2001:db8:53::2]"
     assert f"dhcp-option={told}" in service.config
     other = msgspec.structs.replace(leg, addresses=(("2001:db8::77", 64),))
     assert (
-        advertising.service(Router(uuid(4, 2), ports=(other,)), {NET: network(subnet)}, "space")
+        router_advertisements.service(
+            Router(uuid(4, 2), ports=(other,)), {NET: network(subnet)}, "space"
+        )
         is None
     )
     plain = Subnet(SUB6, "2001:db8::/64", 6, "2001:db8::1")
-    assert advertising.service(router, {NET: network(plain)}, "space") is None
+    assert router_advertisements.service(router, {NET: network(plain)}, "space") is None
 
 
 def test_a_lease_of_another_is_in_the_way() -> None:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from networkd.contract import FloatingAddress, Forwarding, Router, RouterPort
 from networkd.plan.flows import ANY_PORT, Flow, Translations
-from networkd.port import FloatingAddress, Forwarding, Router, RouterPort
 
 OWN, FLOATING, INSIDE, CLIENT = "203.0.113.10", "203.0.113.50", "10.0.0.5", "203.0.113.1"
 GATEWAY = RouterPort("p", "n", "fa:16:3e:00:00:01", ((OWN, 24),))

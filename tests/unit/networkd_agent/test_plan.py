@@ -9,16 +9,10 @@ import pytest
 
 from core.errors import Corrupt
 from core.installation import Config, Installation
-from networkd.agent import needs
+from networkd.agent import prerequisites
 from networkd.agent import settings as agent_settings
 from networkd.agent.metadata import safe_path
-from networkd.plan import underlay
-from networkd.plan.asking import Askers
-from networkd.plan.ground import Ground
-from networkd.plan.plan import MACHINE, Link, Listener, Plan, Space
-from networkd.plan.plan import Path as Way
-from networkd.plan.state import plan
-from networkd.port import (
+from networkd.contract import (
     Address,
     FloatingAddress,
     Forwarding,
@@ -32,6 +26,12 @@ from networkd.port import (
     Rule,
     Subnet,
 )
+from networkd.plan import underlay
+from networkd.plan.host_config import Ground
+from networkd.plan.metadata_ports import Askers
+from networkd.plan.plan import MACHINE, Link, Listener, Plan, Space
+from networkd.plan.plan import Path as Way
+from networkd.plan.state import plan
 from tests.network_states import uuid
 
 HOST = "rs-12345678"
@@ -337,7 +337,7 @@ def test_the_kernels_table_of_neighbours_gets_room(tmp_path: Path) -> None:
     directory.mkdir(parents=True)
     (directory / "gc_thresh3").write_text("1024")
     (directory / "gc_thresh2").write_text("1000000")
-    assert needs.make_room(tmp_path) == ""
+    assert prerequisites.make_room(tmp_path) == ""
     assert (directory / "gc_thresh3").read_text() == "65536"
     assert (directory / "gc_thresh2").read_text() == "1000000"
 

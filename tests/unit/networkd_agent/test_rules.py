@@ -6,10 +6,7 @@ import re
 
 import pytest
 
-from networkd.plan import groups, guard, machine, owners, sources, translation
-from networkd.plan.ground import Ground
-from networkd.plan.plan import VXLAN, Link
-from networkd.port import (
+from networkd.contract import (
     Address,
     AllowedPair,
     FloatingAddress,
@@ -21,6 +18,9 @@ from networkd.port import (
     RouterPort,
     Rule,
 )
+from networkd.plan import conntrack_limits, groups, host_firewall, nat, port_security, reverse_path
+from networkd.plan.host_config import Ground
+from networkd.plan.plan import VXLAN, Link
 from tests.network_states import uuid
 
 MAC = "fa:16:3e:00:00:01"
@@ -32,7 +32,7 @@ def test_a_port_sends_from_its_addresses_and_pairs() -> None:
     """A pair without a MAC has the port's own."""
     pairs = (AllowedPair("", "10.0.0.6"), AllowedPair("fa:16:3e:00:00:02", "10.9.0.0/16"))
     port = Port(PORT.id, PORT.network_id, "FA:16:3E:00:00:01", PORT.addresses, pairs=pairs)
-    assert guard.sources(port) == {
+    assert port_security.sources(port) == {
         MAC: ["10.0.0.5/32", "10.0.0.6/32"],
         "fa:16:3e:00:00:02": ["10.9.0.0/16"],
     }
@@ -40,19 +40,19 @@ def test_a_port_sends_from_its_addresses_and_pairs() -> None:
 
 def test_a_tap_without_rules_passes_nothing() -> None:
     """The last rule of all; an unguarded port is let through by name, with its mark."""
-    text = guard.table({PORT.id: PORT}, {PORT.id: 7}, []).text
+    text = port_security.table({PORT.id: PORT}, {PORT.id: 7}, []).text
     assert 'iifname vmap @senders\n  iifname "tap*" drop' in text
     assert f'"tap{PORT.id[:11]}" : jump p_7' in text
     free = Port(PORT.id, PORT.network_id, MAC, guarded=False)
-    text = guard.table({PORT.id: free}, {PORT.id: 7}, []).text
+    text = port_security.table({PORT.id: free}, {PORT.id: 7}, []).text
     assert f'"tap{PORT.id[:11]}" : goto u_7' in text
     assert "meta mark set 0x00070000 update @k_7 { ether saddr } accept\ndrop\n}" in text
 
 
 def test_neighbour_targets_are_matched_by_their_prefix() -> None:
     """The first bits of the target, as many as the network has."""
-    assert guard.neighbour_target("2001:db8::/32") == "@th,64,32 0x20010db8 "
-    assert guard.neighbour_target("::/0") == ""
+    assert port_security.neighbour_target("2001:db8::/32") == "@th,64,32 0x20010db8 "
+    assert port_security.neighbour_target("::/0") == ""
 
 
 @pytest.mark.parametrize(
@@ -166,7 +166,7 @@ def test_what_is_said_to_an_address_that_a_port_has_no_more_ends() -> None:
 @pytest.mark.parametrize("tracked_max", [1, 100, 65_536, 262_144, 1 << 21, 1 << 30])
 def test_a_project_has_an_eighth_of_the_connections_at_most(tracked_max: int) -> None:
     """Counted in parts that a mask chooses, whatever the kernel's table is long."""
-    text = owners.table({PORT.id: PORT}, {PORT.id: 7}, [], tracked_max).text
+    text = conntrack_limits.table({PORT.id: PORT}, {PORT.id: 7}, [], tracked_max).text
     found = re.search(r"size (\d+);.*ct id & (0x[0-9a-f]+) ct count over (\d+) ", text, re.DOTALL)
     assert found is not None
     parts, mask, part = int(found[1]), int(found[2], 16), int(found[3])
@@ -180,7 +180,7 @@ def test_port_forwarding_of_one_port_and_of_ranges() -> None:
 
     def rule(outside: tuple[int, int], inside: tuple[int, int], protocol: str = "tcp") -> str:
         one = Forwarding("id", "203.0.113.9", protocol, outside, "10.0.0.5", inside)
-        return translation.forwarding_rule(one)
+        return nat.forwarding_rule(one)
 
     start = "ip daddr 203.0.113.9 meta l4proto tcp "
     assert rule((80, 80), (8080, 8080)) == f"{start}th dport 80 dnat ip to 10.0.0.5:8080"
@@ -203,14 +203,14 @@ def test_a_router_that_does_not_translate_lets_the_world_in() -> None:
         FloatingAddress("a", "203.0.113.50", "10.0.0.5"),
     )
     router = Router(uuid(4, 1), gateway=gateway, translate=False, floating=floating)
-    text = translation.table(router).text
+    text = nat.table(router).text
     assert "ct state new ct status ! dnat" not in text
     assert "ip saddr != 203.0.113.10" not in text
     assert "10.0.0.5 : 203.0.113.50" in text  # of two the lower one speaks
-    closed = translation.table(Router(uuid(4, 1), gateway=gateway)).text
+    closed = nat.table(Router(uuid(4, 1), gateway=gateway)).text
     assert "ct state new ct status ! dnat" in closed
     assert "snat ip to 203.0.113.10" in closed
-    assert "oifname" not in translation.table(Router(uuid(4, 1))).text
+    assert "oifname" not in nat.table(Router(uuid(4, 1))).text
 
 
 def test_a_leg_takes_no_address_of_a_strangers_leg() -> None:
@@ -223,7 +223,7 @@ def test_a_leg_takes_no_address_of_a_strangers_leg() -> None:
         RouterPort(uuid(8, number), network, MAC, ((f"10.{number}.0.1", 24),))
         for number, network in enumerate(homes)
     ]
-    text = "\n".join(sources.lines(legs, homes))
+    text = "\n".join(reverse_path.lines(legs, homes))
     chains = [part.split("\n}")[0].splitlines()[1:] for part in text.split("chain ")[1:5]]
     way_back = "fib saddr . iif oif missing drop"
     assert chains[0] == [
@@ -240,10 +240,10 @@ def test_tunnels_are_heard_from_hosts_of_their_network() -> None:
     link = Link("vx1", VXLAN, 1450, number=1001, local="192.0.2.1", port=4789)
     ground = Ground("rs-12345678", tunnel_address="192.0.2.1")
     peers = {"vx1": frozenset({"192.0.2.2", "2001:db8::2"})}
-    text = machine.table(ground, {"vx1": link}, peers).text
+    text = host_firewall.table(ground, {"vx1": link}, peers).text
     assert "elements = { 192.0.2.2 . 192.0.2.1 . 0x3e9 };" in text
     assert "udp dport 4789 @th,96,24 @numbers goto tunnels" in text
     assert text.count("fib saddr . iif oif missing drop") == 2
     named = Ground("rs-12345678", tunnel_address="192.0.2.1", tunnel_device="eth1")
-    assert 'iifname != "eth1" drop' in machine.table(named, {"vx1": link}, peers).text
-    assert "tunnels" not in machine.table(Ground("rs-12345678"), {}, {}).text
+    assert 'iifname != "eth1" drop' in host_firewall.table(named, {"vx1": link}, peers).text
+    assert "tunnels" not in host_firewall.table(Ground("rs-12345678"), {}, {}).text

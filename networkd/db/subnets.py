@@ -15,8 +15,10 @@ from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import ports
-from networkd.addresses import (
+from networkd.converters import Net
+from networkd.db import ports
+from networkd.fault import NetworkFault, absent, bad, in_use, invalid
+from networkd.ipam.addresses import (
     AUTOMATIC_MODES,
     SLAAC_PREFIX,
     Choice,
@@ -30,10 +32,8 @@ from networkd.addresses import (
     space_of,
     written,
 )
-from networkd.fault import NetworkFault, absent, bad, in_use, invalid
 from networkd.service import Service
 from networkd.tables import network, port
-from networkd.values import Net
 
 TABLE = network.subnet
 POOLS = network.subnetpool

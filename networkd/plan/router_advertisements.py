@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from ipaddress import ip_network
 
+from networkd.contract import Network, Router, RouterPort, Subnet
 from networkd.plan import names, values
 from networkd.plan.plan import Service
-from networkd.port import Network, Router, RouterPort, Subnet
 
 MTU_MIN = 1280  # of version 6 (RFC 8200 section 5); dnsmasq refuses less
 MODES = {"slaac": "ra-only", "dhcpv6-stateless": "ra-stateless", "dhcpv6-stateful": "static"}

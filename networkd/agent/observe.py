@@ -13,7 +13,7 @@ from typing import Any
 
 from pyroute2.iproute.linux import IPRoute
 
-from networkd.plan.difference import Seen
+from networkd.plan.diff import Seen
 from networkd.plan.plan import VXLAN, Link, Path
 
 UP = 1  # IFF_UP

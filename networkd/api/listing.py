@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from networkd.converters import FALSE, TRUE
 from networkd.fault import NetworkFault, malformed
-from networkd.values import FALSE, TRUE
 
 View = dict[str, Any]
 Fields = Sequence[tuple[str, str]]

@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import lru_cache
 
-from networkd.plan import answering, names, values
+from networkd.contract import FloatingAddress, Forwarding, Router
+from networkd.plan import metadata_limits, names, values
 from networkd.plan.plan import Table
-from networkd.port import FloatingAddress, Forwarding, Router
 
 FAMILY, NAME = "inet", "rs_router"
 OUTSIDE_MARK = "0x2"
@@ -117,7 +117,7 @@ def table(router: Router, sources: Sequence[str] = ()) -> Table:
         *_address_map("floating_out", list(outward.items())),
         *sources,
         *_passing(router, gateway),
-        *answering.lines("udp dport 547 drop"),  # DHCPv6 is the networks' own affair
+        *metadata_limits.lines("udp dport 547 drop"),  # DHCPv6 is the networks' own affair
         *_incoming(router, gateway),
         *_outgoing(router, gateway),
     ]

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from networkd.port import HostState, Kept, Network, Router, is_guest
+from networkd.contract import HostState, Kept, Network, Router, is_guest
 
 
 def own_part(state: HostState) -> HostState:

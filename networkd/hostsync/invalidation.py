@@ -1,4 +1,4 @@
-"""Which hosts hear of a change: those whose state is made of something that it touches (`networkd.hosts.look`). Others are not woken."""
+"""Which hosts hear of a change: those whose state is made of something that it touches (`networkd.hostsync.hosts.look`). Others are not woken."""
 
 from __future__ import annotations
 

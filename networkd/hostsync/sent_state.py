@@ -12,9 +12,9 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.database import Connection
-from networkd.port import HostReport
+from networkd.contract import HostReport
+from networkd.hostsync.sent_versions import Told
 from networkd.tables import host, port, router
-from networkd.told import Told
 
 TABLE = host.told
 

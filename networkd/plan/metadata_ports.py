@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
+from networkd.contract import SERVICE, HostState
 from networkd.plan import values
-from networkd.port import SERVICE, HostState
 
 
 class Askers:

@@ -10,11 +10,13 @@ import sqlalchemy as sa
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import groups, held, ports, quarantine, serving
-from networkd import networks as networks_of
-from networkd.port import HostReport, HostState
+from networkd.contract import HostReport, HostState
+from networkd.db import networks as networks_of
+from networkd.db import ports, security_groups
+from networkd.hostsync import agent_scheduler, sent_state
+from networkd.hostsync.desired_state import Rows, compose
+from networkd.ipam import quarantine
 from networkd.service import Service
-from networkd.state import Rows, compose
 from networkd.states import PortEvent
 from networkd.tables import host, network, port, router, security_group
 
@@ -32,7 +34,7 @@ async def _by_id(db: Connection, table: sa.Table, *where: sa.ColumnElement[bool]
 class Look(NamedTuple):
     """What a host should have as of a change, and the ids of what that is made of: when none of them changes, it stays so.
 
-    `held`: what it was told to have before (`networkd.held`).
+    `held`: what it was told to have before (`networkd.hostsync.sent_state`).
     """
 
     state: HostState
@@ -71,7 +73,7 @@ async def look(db: Connection, service: Service, name: str) -> Look:
         if one["host"] == name
         for group in members.get(one["id"], ())
     }
-    rules = await groups.rules_of(db, sorted(own))
+    rules = await security_groups.rules_of(db, sorted(own))
     remote = {rule["remote_group_id"] for found in rules.values() for rule in found} - {None}
     named = {rule["remote_address_group_id"] for found in rules.values() for rule in found} - {None}
     table = security_group.address_group
@@ -81,7 +83,7 @@ async def look(db: Connection, service: Service, name: str) -> Look:
     )
     lists = await _members(db, remote)
     lists.update({one: () for one, row in address_groups.items() if one not in lists and row})
-    has = await held.of_host(db, name)
+    has = await sent_state.of_host(db, name)
     state = compose(
         name,
         Rows(
@@ -93,7 +95,7 @@ async def look(db: Connection, service: Service, name: str) -> Look:
             routers=routers,
             floating=floating,
             forwardings=await _forwardings(db, floating),
-            groups=await _by_id(db, groups.TABLE, groups.TABLE.c.id.in_(own)),
+            groups=await _by_id(db, security_groups.TABLE, security_groups.TABLE.c.id.in_(own)),
             rules=rules,
             address_groups=address_groups,
             members=lists,
@@ -101,7 +103,7 @@ async def look(db: Connection, service: Service, name: str) -> Look:
                 row["host"]: row["tunnel_address"] for row in await rows.rows(db, sa.select(HOSTS))
             },
             held=has,
-            keepers=await held.keepers(db),
+            keepers=await sent_state.keepers(db),
         ),
     )
     things = frozenset({name, *network_ids, *routers, *own, *remote, *named})
@@ -201,7 +203,7 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
     moved = await _move_lost(db, service)
     if report.version:  # without one the agent only says that it is there
         await quarantine.release(db, service.told, name, report)
-        await held.forget(db, service.told, name, report)
+        await sent_state.forget(db, service.told, name, report)
         if columns["kept"] != (before["kept"] if before else {}):
             await service.changes.add(db, {one.network_id for one in report.kept.values()} | {name})
         await quarantine.hold(db, name, report.kept)
@@ -215,7 +217,7 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
 async def _add_agents(db: Connection, service: Service, name: str) -> None:
     """Those that are not there: a host is new, or somebody has had one of its agents forgotten."""
     held = {row["kind"] for row in await rows.matching(db, host.agent, host=name)}
-    for kind in [one for one in serving.KINDS if one not in held]:
+    for kind in [one for one in agent_scheduler.KINDS if one not in held]:
         row = {
             "id": service.new_id(),
             "host": name,
@@ -230,10 +232,10 @@ async def _add_agents(db: Connection, service: Service, name: str) -> None:
 async def _move_lost(db: Connection, service: Service) -> bool:
     """Routers without a living host get one, as long as there is one."""
     moved = False
-    for row in await serving.lost_routers(db, service):
-        hosts = await serving.routing_hosts(db, service)
+    for row in await agent_scheduler.lost_routers(db, service):
+        hosts = await agent_scheduler.routing_hosts(db, service)
         if hosts:
-            await serving.place_router(db, row, hosts[0])
+            await agent_scheduler.place_router(db, row, hosts[0])
             moved = True
     return moved
 
@@ -269,7 +271,11 @@ async def agents(db: Connection, service: Service) -> list[dict[str, Any]]:
     hosts = {row["host"]: row for row in await rows.rows(db, sa.select(HOSTS))}
     statement = sa.select(host.agent).order_by(host.agent.c.id)
     return [
-        {**row, "_host": hosts[row["host"]], "_alive": serving.alive(service, hosts[row["host"]])}
+        {
+            **row,
+            "_host": hosts[row["host"]],
+            "_alive": agent_scheduler.alive(service, hosts[row["host"]]),
+        }
         for row in await rows.rows(db, statement)
         if row["host"] in hosts
     ]

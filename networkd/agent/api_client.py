@@ -9,7 +9,7 @@ import msgspec
 from core.api.client import Reply
 from core.errors import NotFound, Unavailable
 from core.rpc.service_client import ServiceLink
-from networkd.port import HostReport, HostState
+from networkd.contract import HostReport, HostState
 
 WAIT_S = 20
 SLACK_S = 10.0

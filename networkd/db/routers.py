@@ -11,11 +11,12 @@ import sqlalchemy as sa
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import networks, ports, serving
-from networkd.addresses import Asking, Choice, overlap
-from networkd.changing import changing
+from networkd.db import networks, ports
+from networkd.db.ports import GATEWAY, INTERFACE, Wish
 from networkd.fault import NetworkFault, absent, bad, in_use
-from networkd.ports import GATEWAY, INTERFACE, Wish
+from networkd.hostsync import agent_scheduler
+from networkd.hostsync.invalidation import changing
+from networkd.ipam.addresses import Asking, Choice, overlap
 from networkd.service import Service
 from networkd.states import PortEvent
 from networkd.tables import network, port, router
@@ -118,7 +119,7 @@ async def set_gateway(
     await check_overlap(db, row["id"], await _subnets_of(db, choices), but=made["id"])
     columns = {"gateway_port_id": made["id"], "gateway_network_id": name, "enable_snat": snat}
     await rows.update(db, TABLE, row["id"], columns)
-    await serving.schedule_router(db, service, row["id"])
+    await agent_scheduler.schedule_router(db, service, row["id"])
 
 
 async def _subnets_of(db: Connection, choices: Sequence[Choice]) -> list[Row]:
@@ -195,7 +196,7 @@ async def add_subnet(db: Connection, service: Service, row: Row, subnet: Row) ->
             return leg.port
     wish = Wish(subnet["network_id"], INTERFACE, row["id"], row["project_id"], wanted, row["host"])
     made, _ = await ports.make(db, service, wish)
-    await serving.schedule_router(db, service, row["id"])
+    await agent_scheduler.schedule_router(db, service, row["id"])
     return made
 
 
@@ -225,7 +226,7 @@ async def add_port(db: Connection, service: Service, row: Row, given: Row) -> li
     async with changing(db, service, "port", given["id"]):  # it leaves its groups, and its host
         await rows.update(db, ports.TABLE, given["id"], columns)
         await ports.put_groups(db, given["id"], [])
-    await serving.schedule_router(db, service, row["id"])
+    await agent_scheduler.schedule_router(db, service, row["id"])
     return [choice.subnet_id for choice in choices]
 
 

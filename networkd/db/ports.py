@@ -12,10 +12,10 @@ from core.sql import rows
 from core.sql.callbacks import Event
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import quarantine
-from networkd.addresses import Asking, Choice, allocate_all, eui64, space_of, written
-from networkd.allocation import free_in, taken_among
 from networkd.fault import NetworkFault, absent, in_use
+from networkd.ipam import quarantine
+from networkd.ipam.addresses import Asking, Choice, allocate_all, eui64, space_of, written
+from networkd.ipam.allocation import free_in, taken_among
 from networkd.service import Service
 from networkd.states import DOWN
 from networkd.tables import network, port, router

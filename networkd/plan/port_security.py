@@ -18,11 +18,11 @@ from ipaddress import ip_network
 from types import MappingProxyType
 from typing import NamedTuple
 
+from networkd.contract import Network, Port
 from networkd.plan import names, values
-from networkd.plan.ground import TUNNEL_PORT
+from networkd.plan.host_config import TUNNEL_PORT
 from networkd.plan.network import METADATA
 from networkd.plan.plan import Table
-from networkd.port import Network, Port
 
 FAMILY, NAME = "bridge", "rs_guard"
 PORTS_KEPT = (

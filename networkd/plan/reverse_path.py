@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
+from networkd.contract import Network, RouterPort
 from networkd.plan import names, values
-from networkd.plan.guard import one_of
-from networkd.port import Network, RouterPort
+from networkd.plan.port_security import one_of
 
 HEADERS = {4: "ip", 6: "ip6"}
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections import OrderedDict
 from typing import NamedTuple
 
-from networkd.port import HostState
+from networkd.contract import HostState
 
 VERSIONS_MAX = 16
 

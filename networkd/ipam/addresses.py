@@ -14,8 +14,8 @@ import math
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, NamedTuple
 
+from networkd.converters import Ip, Net
 from networkd.fault import NetworkFault, bad, in_use, invalid
-from networkd.values import Ip, Net
 
 AUTOMATIC_MODES = frozenset({"slaac", "dhcpv6-stateless"})
 ROUTER_OWNERS = frozenset({"network:router_interface"})

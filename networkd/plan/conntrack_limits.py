@@ -17,9 +17,9 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 
+from networkd.contract import Network, Port
 from networkd.plan import names
 from networkd.plan.plan import Table
-from networkd.port import Network, Port
 
 FAMILY, NAME = "inet", "rs_shares"
 BEGAN, SPOKEN_TO = 0x7FFF0000, 0x00007FFF  # halves of a connection's mark

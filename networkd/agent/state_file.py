@@ -1,4 +1,4 @@
-"""What this host has, on disk: the one thing that the agent remembers, for when the API does not (`networkd.plan.kept`)."""
+"""What this host has, on disk: the one thing that the agent remembers, for when the API does not (`networkd.plan.retained_ports`)."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from pathlib import Path
 import msgspec
 
 from core.real import write_durably
-from networkd.plan.kept import own_part, strange, with_kept
-from networkd.port import HostState, Kept
+from networkd.contract import HostState, Kept
+from networkd.plan.retained_ports import own_part, strange, with_kept
 
 log = logging.getLogger("ringstack.network")
 

@@ -12,10 +12,10 @@ from collections.abc import Iterable, Mapping
 from ipaddress import ip_address, ip_interface
 
 from networkd.plan import names, values
-from networkd.plan.difference import TABLES
-from networkd.plan.ground import Ground
-from networkd.plan.guard import one_of
+from networkd.plan.diff import TABLES
+from networkd.plan.host_config import Ground
 from networkd.plan.plan import VXLAN, Link, Table
+from networkd.plan.port_security import one_of
 
 FAMILY = "inet"
 NUMBER = "@th,96,24"  # of the network, twelve bytes into UDP (RFC 7348 section 5)

@@ -13,8 +13,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from networkd.addresses import Choice
-from networkd.port import (
+from networkd.contract import (
     Address,
     AllowedPair,
     DhcpOption,
@@ -30,6 +29,7 @@ from networkd.port import (
     Rule,
     Subnet,
 )
+from networkd.ipam.addresses import Choice
 
 Row = Mapping[str, Any]
 DHCP = "network:dhcp"

@@ -9,10 +9,11 @@ import sqlalchemy as sa
 from core.sql import rows
 from core.sql.database import Connection, changed, happened
 from core.sql.rows import Row
-from networkd import networks, ports, quarantine, routers
-from networkd.addresses import Choice
+from networkd.db import networks, ports, routers
+from networkd.db.ports import INTERFACE, Wish
 from networkd.fault import NetworkFault, bad, in_use
-from networkd.ports import INTERFACE, Wish
+from networkd.ipam import quarantine
+from networkd.ipam.addresses import Choice
 from networkd.service import Service
 from networkd.states import NOT_APPLICABLE
 from networkd.tables import port, router

@@ -12,7 +12,7 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from core.sql.database import Connection
-from networkd.addresses import Range, Space
+from networkd.ipam.addresses import Range, Space
 from networkd.tables import port
 
 TABLE = port.address

@@ -19,9 +19,9 @@ from typing import Any
 from pyroute2.iproute.linux import IPRoute
 from pyroute2.netlink.exceptions import NetlinkError
 
-from networkd.agent import announce, tap
-from networkd.agent.inside import path_of, within
-from networkd.agent.reading import FLOOD, OF_KERNEL, ON_LINK, SETTINGS
+from networkd.agent import gratuitous_arp, tap
+from networkd.agent.netns import path_of, within
+from networkd.agent.observe import FLOOD, OF_KERNEL, ON_LINK, SETTINGS
 from networkd.plan.plan import BRIDGE, MACHINE, TAP, VETH, VXLAN, Link, Path
 from networkd.plan.step import (
     AddAddress,
@@ -242,7 +242,7 @@ def perform_all(steps: list[Step]) -> list[tuple[Step, str]]:
                 perform(step, kernel)
             except (OSError, NetlinkError) as error:
                 failed.append((step, str(error)))
-    announce.send_all(announced(steps))
+    gratuitous_arp.send_all(announced(steps))
     return failed
 
 

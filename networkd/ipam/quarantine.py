@@ -14,10 +14,10 @@ import sqlalchemy as sa
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd.addresses import Space, number
-from networkd.port import HostReport, Kept
+from networkd.contract import HostReport, Kept
+from networkd.hostsync.sent_versions import Told
+from networkd.ipam.addresses import Space, number
 from networkd.tables import host, network, port, router
-from networkd.told import Told
 
 TABLE = port.quarantine
 PORTS, ADDRESSES, SUBNETS = port.port, port.address, network.subnet

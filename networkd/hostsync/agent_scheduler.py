@@ -14,9 +14,10 @@ import sqlalchemy as sa
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd import ports, quarantine
-from networkd.addresses import Asking
-from networkd.ports import DHCP, Wish
+from networkd.db import ports
+from networkd.db.ports import DHCP, Wish
+from networkd.ipam import quarantine
+from networkd.ipam.addresses import Asking
 from networkd.service import ALIVE_US, Service
 from networkd.states import PortEvent
 from networkd.tables import host, network, port, router

@@ -1,0 +1,1 @@
+"""Database access for networks, ports, routers and related resources."""
