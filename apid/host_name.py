@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
+from blockd.operations.export_placement import node_of
 from blockd.service import BACKEND
-from blockd.serving import node_of
 from core.errors import Conflict
 from core.sql import rows
 from core.sql.database import Connection

@@ -16,7 +16,7 @@ from apid.remote import Remote
 from authd import purge
 from authd.app import make_app
 from authd.service import Authority
-from blockd import leftovers
+from blockd.operations import stale_exports
 from computed.console_proxy import ConsoleProxy
 from core.api.app import App
 from core.api.in_process_client import LocalApps
@@ -68,7 +68,7 @@ async def compose(
         lambda: purge.run_for_ever(authority),
         image_service.worker.run_for_ever,
         block_service.worker.run_for_ever,
-        lambda: leftovers.run_for_ever(block_service.service),
+        lambda: stale_exports.run_for_ever(block_service.service),
         compute_service.worker.run_for_ever,
         stack_service.worker.run_for_ever,
         *telemetry.loops,

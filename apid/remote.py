@@ -7,9 +7,9 @@ from typing import NamedTuple
 
 from authd.service import Authority
 from blockd import settings
-from blockd.port import Chunks, Nodes
-from blockd.s3_chunks import S3Chunks
-from blockd.swift_chunks import SwiftChunks
+from blockd.backup.s3_target import S3Chunks
+from blockd.backup.swift_target import SwiftChunks
+from blockd.contract import Chunks, Nodes
 from computed.outside import Daemons
 from core.auth.service_token import ServiceIdentity
 from core.installation import Config, Installation, near_url

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from functools import partial
 
-from blockd import groups, volume_types
 from blockd.api.discovery import Discovery
+from blockd.api.resources import RESOURCES
+from blockd.db import groups, volume_types
 from blockd.fault import refusal
 from blockd.jobs import uploads
 from blockd.migrations import SCHEMA
-from blockd.resources import RESOURCES
 from blockd.service import Service
 from blockd.version import MICROVERSIONS
 from blockd.worker import worker_of

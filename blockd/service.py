@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from dataclasses import dataclass, field
 
-from blockd.port import Chunks, Nodes
+from blockd.contract import Chunks, Nodes
 from core.api.app import uuid_text
 from core.auth.policy import Policy
 from core.env import Env

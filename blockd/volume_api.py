@@ -13,21 +13,11 @@ from typing import Any
 
 import msgspec
 
-from blockd import (
-    attachments,
-    making,
-    names,
-    reimage,
-    removal,
-    serving,
-    snapshots,
-    volume_types,
-    volumes,
-    work,
-)
-from blockd.filesystems import Filesystem
+from blockd.access import about, allowed, own_project, visible
+from blockd.db import attachments, job_queue, references, snapshots, volume_types, volumes
+from blockd.operations import create_volume, delete_volume, export_placement, reimage
+from blockd.operations.filesystems import Filesystem
 from blockd.service import Service
-from blockd.sight import about, allowed, own_project, visible
 from blockd.states import RESTING, SnapshotEvent, VolumeEvent
 from core.api.context import RequestContext
 from core.api.fault import refusals
@@ -111,7 +101,9 @@ class VolumeAPI:
         with refusals():
             own = {"project_id": own_project(asked), "user_id": asked.identity.user_id}
             asked.allow(of=own)
-            row = await making.begin(db, self._service, asked, given, filesystem=request.filesystem)
+            row = await create_volume.begin(
+                db, self._service, asked, given, filesystem=request.filesystem
+            )
             return await _volume(db, row)
 
     async def delete(self, db: Connection, context: RequestContext, volume_id: str) -> None:
@@ -120,7 +112,7 @@ class VolumeAPI:
         Nothing when it is gone, another project's by now (whatever the caller may do there), attached to something else, or has
         snapshots: what anybody names stays. One that is only busy goes when that is over.
         """
-        await removal.let_go(db, self._service, context, volume_id)
+        await delete_volume.let_go(db, self._service, context, volume_id)
 
     async def extend(
         self, db: Connection, context: RequestContext, volume_id: str, size_gb: int
@@ -134,8 +126,8 @@ class VolumeAPI:
             row = await _allowed(db, asked, volume_id)
             if row["size"] < size_gb:
                 await volumes.begin(db, self._service, row, VolumeEvent.EXTEND)
-                wait_s, job = await names.patience_s(db, row["engine_id"]), "volume.extend"
-                await work.add(
+                wait_s, job = await references.patience_s(db, row["engine_id"]), "volume.extend"
+                await job_queue.add(
                     db,
                     self._service,
                     asked,
@@ -204,7 +196,7 @@ class VolumeAPI:
         async with self._service.database.read() as db:
             row = await rows.by_id(db, attachments.TABLE, attachment_id)
         if row is not None:
-            await serving.close_export(self._service, row, host)
+            await export_placement.close_export(self._service, row, host)
 
     async def attachments_leave(self, db: Connection, attachment_ids: Sequence[str]) -> None:
         """A server is going: of these, none that is still on its way is served to it any more."""
@@ -256,7 +248,7 @@ class VolumeAPI:
     async def snapshots_start(self, db: Connection, snapshot_ids: Sequence[str]) -> None:
         """Take deferred snapshots now. Snapshots that are taken or deleted are skipped."""
         for snapshot_id in snapshot_ids:
-            await work.hurry(db, self._service, snapshot_id, "snapshot.create")
+            await job_queue.hurry(db, self._service, snapshot_id, "snapshot.create")
 
     async def snapshot_delete(
         self, db: Connection, context: RequestContext, snapshot_id: str

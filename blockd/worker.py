@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from blockd import messages, work
-from blockd.jobs.table import HANDLERS
+from blockd.db import job_queue, messages
+from blockd.jobs.registry import HANDLERS
 from blockd.service import Service
 from core.jobs.worker import Worker
 
 
 def worker_of(service: Service) -> Worker[Service]:
     """One process's share of the work."""
-    return Worker(service, work.JOBS, HANDLERS, tidy=messages.forget_before)
+    return Worker(service, job_queue.JOBS, HANDLERS, tidy=messages.forget_before)

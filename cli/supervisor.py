@@ -486,7 +486,7 @@ def specs_of(installation: Installation) -> list[DaemonSpec]:
         specs.append(DaemonSpec("apid", 1, arguments, listens="api", thrifty=True, outlasts=1))
         arguments = ("meterd.main", "--data", data)
         specs.append(DaemonSpec("meterd", 1, arguments, late=True, thrifty=True, outlasts=2))
-    specs.append(DaemonSpec("blockd", 1, ("blockd.main", "--data", data), late=True))
+    specs.append(DaemonSpec("blockd", 1, ("blockd.agent.main", "--data", data), late=True))
     specs.append(DaemonSpec("noded", 1, ("noded.main", "--data", data), late=True, thrifty=True))
     if guests.COMPUTE not in config.without and not guests.missing(installation.data):
         specs += agent_specs(installation)

@@ -26,9 +26,9 @@ from urllib.parse import quote
 import click
 import msgspec
 
-from blockd.calls import DaemonExports
-from blockd.export import secret_of
-from blockd.port import Limits
+from blockd.agent.rpc import DaemonExports
+from blockd.contract import Limits
+from blockd.nbd.export import secret_of
 from cli.options import data_option, json_option
 from cli.ring_view import format_bytes
 from core.api.client import Reply

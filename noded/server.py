@@ -11,7 +11,7 @@ from collections.abc import Callable, Coroutine
 
 import msgspec
 
-from blockd import wire as block_wire
+from blockd.agent import wire as block_wire
 from core.auth import identity_wire
 from core.env import Env
 from core.errors import RingstackError, Unavailable

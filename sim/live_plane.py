@@ -16,7 +16,7 @@ from contextlib import closing
 from apid.check.compare import opened
 from apid.check.facts import COLUMNS, JOB
 from apid.check.gather import Values, rows_of
-from blockd.swift_chunks import ACCOUNT
+from blockd.backup.swift_target import ACCOUNT
 from core.api.client import Client
 from core.auth.keyring import Keyring
 from core.auth.service_token import ServiceIdentity

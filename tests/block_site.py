@@ -13,9 +13,9 @@ from urllib.parse import urlsplit
 import sqlalchemy as sa
 
 from authd.migrations import SCHEMA as IDENTITY
-from blockd import work
 from blockd.app import make_app, prepare, worker_of
-from blockd.port import ExportInfo, ExportRow, Limits
+from blockd.contract import ExportInfo, ExportRow, Limits
+from blockd.db import job_queue
 from blockd.rules import RULES
 from blockd.service import Service
 from core.api.fault import unauthorized
@@ -50,7 +50,7 @@ PROJECTS = {"admin": "a" * 32, "demo": "d" * 32, "other": "e" * 32}
 
 
 class MemoryExports:
-    """`blockd.port.Exports` that only remembers."""
+    """`blockd.contract.Exports` that only remembers."""
 
     def __init__(self, volumes: MemoryVolumes, node: str = "node1") -> None:
         self.volumes = volumes
@@ -116,7 +116,7 @@ class MemoryExports:
 
 
 class MemoryNodes:
-    """`blockd.port.Nodes`: the API's own, `node1`, and as many others as a test adds."""
+    """`blockd.contract.Nodes`: the API's own, `node1`, and as many others as a test adds."""
 
     def __init__(self, own: MemoryExports) -> None:
         self.all = {own.node: own}
@@ -203,7 +203,7 @@ async def _one(data: bytes) -> AsyncIterator[bytes]:
 
 
 class MemoryChunks:
-    """`blockd.port.Chunks` over a dictionary."""
+    """`blockd.contract.Chunks` over a dictionary."""
 
     def __init__(self) -> None:
         self.objects: dict[tuple[str, str], bytes] = {}
@@ -289,7 +289,7 @@ class BlockSite:
 
     def turn_round(self) -> None:
         """The newest work is done first: another worker may be quicker."""
-        table = work.TABLE
+        table = job_queue.TABLE
         newest = sa.select(table).order_by(table.c.created_us.desc(), table.c.kind.desc())
 
         async def turn() -> None:

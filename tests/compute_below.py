@@ -16,8 +16,8 @@ import blockd.service
 import networkd.app
 import networkd.rules
 import networkd.service
-from blockd import attachments, snapshots, volumes
-from blockd.port import ExportInfo, Limits
+from blockd.contract import ExportInfo, Limits
+from blockd.db import attachments, snapshots, volumes
 from blockd.volume_api import Volume, VolumeAPI, VolumeRequest
 from core.api.app import Authenticate
 from core.api.context import RequestContext

@@ -13,9 +13,9 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-import blockd.work
+import blockd.db.job_queue
 import imaged.job_queue
-from blockd import attachments, backups, snapshots, volumes
+from blockd.db import attachments, backups, snapshots, volumes
 from blockd.service import Service as BlockService
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
 from computed import claims, hosts, placing, servers, told
@@ -33,7 +33,7 @@ from imaged.db import images
 from imaged.service import Library
 from networkd.db import ports
 
-QUEUES = (servers.JOBS, blockd.work.JOBS, imaged.job_queue.JOBS)
+QUEUES = (servers.JOBS, blockd.db.job_queue.JOBS, imaged.job_queue.JOBS)
 DELETE_S = 3600
 
 
@@ -140,7 +140,7 @@ async def end_status(kind: Kind, services: Services, about: Row) -> None:
         row = await rows.by_id(db, kind.table, name)
         if row is not None and row["status"] == "deleting":
             job = f"{kind.name}.delete"
-            await blockd.work.add(db, block, services.own, job, name, deadline_s=DELETE_S)
+            await blockd.db.job_queue.add(db, block, services.own, job, name, deadline_s=DELETE_S)
             return
         for event in kind.ends:
             if await kind.move(db, block, name, event):
@@ -150,13 +150,13 @@ async def end_status(kind: Kind, services: Services, about: Row) -> None:
 async def remove_data(services: Services, about: Row) -> None:
     """A volume of the ring, by the job that asks who names it."""
     async with services.write(about["id"]) as db:
-        await blockd.work.add(db, services.block, services.own, "volume.tidy", about["id"])
+        await blockd.db.job_queue.add(db, services.block, services.own, "volume.tidy", about["id"])
 
 
 async def remove_position(services: Services, about: Row) -> None:
     """A position that block storage took for itself."""
     async with services.write(about["for_id"]) as db:
-        await blockd.work.add(
+        await blockd.db.job_queue.add(
             db, services.block, services.own, "volume.unpin", about["volume_id"], pin=about["pin"]
         )
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from blockd import wire as volumes
+from blockd.agent import wire as volumes
 from core.rpc import service_wire as services
 from meterd import wire as meters
 from objectd import wire as objects

@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd import attachments, serving, volumes, work
-from blockd.api.shape import CONNECTOR, nothing
+from blockd.access import allowed
+from blockd.api.schemas import CONNECTOR, nothing
+from blockd.db import attachments, job_queue, volumes
+from blockd.operations import export_placement
 from blockd.service import Service
-from blockd.sight import allowed
 from blockd.states import VolumeEvent
 from core.api.action import Action
 from core.api.call import Call
@@ -79,7 +80,7 @@ class AttachActions:
     async def _await_client(self, db: Connection, call: Call, row: Row, event: VolumeEvent) -> None:
         """Into a status that a client ends; should it never come back, the volume leaves it by itself."""
         await volumes.begin(db, self._service, row, event)
-        await work.add(
+        await job_queue.add(
             db,
             self._service,
             call,
@@ -174,7 +175,7 @@ class AttachActions:
 
     async def _drop(self, row: Row, one: Row | None) -> None:
         if one is not None:
-            await serving.close_export(self._service, one)
+            await export_placement.close_export(self._service, one)
         async with self._database.write() as db:
             if one is not None:
                 await attachments.remove(db, self._service, one)
@@ -225,7 +226,7 @@ class AttachActions:
             mine = [one for one in found if host is None or one["host"] == host]
             await attachments.check_no_server(db, self._service, call, *mine)
         for one in mine:
-            await serving.close_export(self._service, one)
+            await export_placement.close_export(self._service, one)
             if one["status"] != "attached":
                 async with self._database.write() as db:
                     await attachments.remove(db, self._service, one)

@@ -5,12 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
-from blockd import attachments, serving, volumes
+from blockd.access import about, allowed, own_project, row_of
+from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both
-from blockd.api.shape import CONNECTOR, nothing, one, uuid
-from blockd.listing import Listing, Page, answer, owned, page
+from blockd.api.schemas import CONNECTOR, nothing, one, uuid
+from blockd.db import attachments, volumes
+from blockd.operations import export_placement
 from blockd.service import Service
-from blockd.sight import about, allowed, own_project, row_of
 from blockd.times import instant_or_none
 from core.api.action import Action, Actions
 from core.api.call import Call
@@ -193,7 +194,7 @@ class Attachments:
             row = await self._row(db, call)
             await self._check_caller(call, row)
             await attachments.check_no_server(db, self._service, call, row)
-        await serving.close_export(self._service, row)
+        await export_placement.close_export(self._service, row)
         async with self._database.write() as db:
             await attachments.remove(db, self._service, row)
             left = await volumes.attachments_of(db, row["volume_id"])

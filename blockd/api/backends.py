@@ -9,11 +9,11 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd import snapshots, volume_types, volumes
+from blockd.api.listing import truth as asked
 from blockd.api.paths import both
-from blockd.api.shape import nothing
+from blockd.api.schemas import nothing
+from blockd.db import snapshots, volume_types, volumes
 from blockd.fault import absent
-from blockd.listing import truth as asked
 from blockd.service import BACKEND, ZONE, Service
 from blockd.tables import service as service_tables
 from blockd.times import instant

@@ -7,14 +7,25 @@ from typing import Any
 
 import msgspec
 
-from blockd import backups, making, quotas, snapshots, switches, volumes, work
+from blockd.access import about, allowed, own_project, row_of
+from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both, links
-from blockd.api.shape import DESCRIPTION, NAME, flag, metadata, nothing, one, stripped, truth, uuid
-from blockd.copying import owner_of
-from blockd.listing import Listing, Page, answer, owned, page
-from blockd.manifest import About
+from blockd.api.schemas import (
+    DESCRIPTION,
+    NAME,
+    flag,
+    metadata,
+    nothing,
+    one,
+    stripped,
+    truth,
+    uuid,
+)
+from blockd.backup.manifest import About
+from blockd.db import backups, disabled_services, job_queue, quotas, snapshots, volumes
+from blockd.operations import create_volume
+from blockd.operations.copy_volume import owner_of
 from blockd.service import ZONE, Service
-from blockd.sight import about, allowed, own_project, row_of
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
 from blockd.times import instant, instant_or_none
 from core.api.action import Action, Actions
@@ -207,7 +218,7 @@ class Backups:
         project_id = own_project(call)
         call.allow(of={"project_id": project_id})
         async with self._database.write() as db:
-            if await switches.is_off(db, switches.BACKUP):
+            if await disabled_services.is_off(db, disabled_services.BACKUP):
                 raise Fault(503, "The backup service is disabled.")
             volume = await row_of(db, call, volumes.TABLE, given["volume_id"], "Volume")
             call.allow(of=about(volume))
@@ -223,7 +234,7 @@ class Backups:
                 await volumes.begin(db, self._service, volume, VolumeEvent.BACK_UP)
             else:
                 await snapshots.begin(db, self._service, pin, SnapshotEvent.BACK_UP)
-            await work.add(
+            await job_queue.add(
                 db,
                 self._service,
                 call,
@@ -316,7 +327,7 @@ class Backups:
         if await backups.children_of(db, row["id"]):
             raise bad_request("Incremental backups exist for this backup.")
         await backups.begin(db, self._service, row, event)
-        await work.add(
+        await job_queue.add(
             db, self._service, call, "backup.delete", row["id"], deadline_s=backups.DEADLINE_S
         )
 
@@ -333,7 +344,7 @@ class Backups:
             raise bad_request("Must specify a valid status: available or error")
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await work.forget(db, row["id"], "backup.delete")
+            await job_queue.forget(db, row["id"], "backup.delete")
             await backups.change(db, self._service, row["id"], status=status)
 
     async def restore(self, call: Call) -> dict[str, Any]:
@@ -357,7 +368,7 @@ class Backups:
                 call.allow("volume:create", of={"project_id": own_project(call)})
                 name = given.get("name") or f"restore_backup_{row['id']}"
                 wanted = {"name": name, "backup_id": row["id"], "size": row["size"]}
-                volume = await making.begin(db, self._service, call, wanted)
+                volume = await create_volume.begin(db, self._service, call, wanted)
         return {
             "restore": {
                 "backup_id": row["id"],
@@ -425,7 +436,9 @@ def decoded(url: str) -> Record:
     except (ValueError, msgspec.MsgspecError, RecursionError):
         raise bad_request("The backup record cannot be read.") from None
     texts = (record.id, record.volume_id, record.container, record.prefix)
-    sane = all(0 < len(one_of) <= 255 for one_of in texts) and 0 < record.size <= making.GIB_MAX
+    sane = (
+        all(0 < len(one_of) <= 255 for one_of in texts) and 0 < record.size <= create_volume.GIB_MAX
+    )
     limits = (record.object_count, record.created_us, record.data_us)
     told = (
         *(record.display_name, record.display_description),

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd import volume_types
 from blockd.api.paths import both
-from blockd.api.shape import one, specs, whole
+from blockd.api.schemas import one, specs, whole
 from blockd.api.volume_types import readable
+from blockd.db import volume_types
 from blockd.service import Service
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request

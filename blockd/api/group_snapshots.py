@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd import groups, snapshots, volumes, work
+from blockd.access import about, allowed, own_project, row_of
+from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both
-from blockd.api.shape import DESCRIPTION, NAME, one, stripped, uuid
-from blockd.listing import Listing, Page, answer, owned, page
+from blockd.api.schemas import DESCRIPTION, NAME, one, stripped, uuid
+from blockd.db import groups, job_queue, snapshots, volumes
 from blockd.service import Service
-from blockd.sight import about, allowed, own_project, row_of
 from blockd.states import SnapshotEvent
 from blockd.times import instant
 from core.api.action import Action, Actions
@@ -148,7 +148,7 @@ class GroupSnapshots:
                 await snapshots.add(
                     db, self._service, call, volume, given_for, group_snapshot_id=row["id"]
                 )
-            await work.add(db, self._service, call, "group_snapshot.create", row["id"])
+            await job_queue.add(db, self._service, call, "group_snapshot.create", row["id"])
         return {"group_snapshot": {**brief(row), "group_type_id": row["group_type_id"]}}
 
     async def update(self, call: Call) -> dict[str, Any]:
@@ -170,13 +170,13 @@ class GroupSnapshots:
             for pin in await groups.snapshots_of(db, row["id"]):
                 await snapshots.move(db, self._service, pin["id"], SnapshotEvent.FORCE_DELETE)
             await rows.update(db, TABLE, row["id"], {"status": "deleting"})
-            await work.add(
+            await job_queue.add(
                 db,
                 self._service,
                 call,
                 "group_snapshot.delete",
                 row["id"],
-                deadline_s=work.REMOVE_S,
+                deadline_s=job_queue.REMOVE_S,
             )
         return Answer(None, 202)
 

@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd import groups, making, quotas, removal, volumes, work
+from blockd.access import about, allowed, own_project, row_of
+from blockd.api.listing import Listing, Page, answer, owned, page
+from blockd.api.listing import truth as asked
 from blockd.api.paths import both
-from blockd.api.shape import DESCRIPTION, NAME, flag, one, stripped, truth, uuid
-from blockd.listing import Listing, Page, answer, owned, page
-from blockd.listing import truth as asked
+from blockd.api.schemas import DESCRIPTION, NAME, flag, one, stripped, truth, uuid
+from blockd.db import groups, job_queue, quotas, volumes
+from blockd.operations import create_volume, delete_volume
 from blockd.service import ZONE, Service
-from blockd.sight import about, allowed, own_project, row_of
 from blockd.states import VolumeEvent
 from blockd.times import instant
 from core.api.action import Action, Actions
@@ -209,7 +210,9 @@ class Groups:
             kind = await groups.type_of(db, call, given["group_type"])
             type_ids = []
             for reference in given["volume_types"]:
-                found = await making.type_of(db, call, {"volume_type": reference}, making.Source())
+                found = await create_volume.type_of(
+                    db, call, {"volume_type": reference}, create_volume.Source()
+                )
                 type_ids.append(found["id"])
             await quotas.check(db, own_project(call), {"groups": 1})
             row = self._new_row(
@@ -257,9 +260,9 @@ class Groups:
             )
             await rows.insert(db, TABLE, row)
             for part in parts:
-                await making.begin(db, self._service, call, part, group_id=row["id"])
-            await work.add(
-                db, self._service, call, "group.await", row["id"], deadline_s=making.COPY_S
+                await create_volume.begin(db, self._service, call, part, group_id=row["id"])
+            await job_queue.add(
+                db, self._service, call, "group.await", row["id"], deadline_s=create_volume.COPY_S
             )
         return {"group": brief(row)}
 
@@ -313,11 +316,11 @@ class Groups:
                 raise bad_request("Cannot delete a group that has group snapshots.")
             for one_of in members:
                 alone = {**one_of, "group_id": None}
-                await removal.check(db, self._service, call, alone)
+                await delete_volume.check(db, self._service, call, alone)
                 await volumes.begin(db, self._service, one_of, VolumeEvent.DELETE)
             await groups.change(db, self._service, row["id"], status="deleting")
-            await work.add(
-                db, self._service, call, "group.delete", row["id"], deadline_s=work.REMOVE_S
+            await job_queue.add(
+                db, self._service, call, "group.delete", row["id"], deadline_s=job_queue.REMOVE_S
             )
         return Answer(None, 202)
 

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd import volumes
-from blockd.api.shape import metadata, nothing, one
+from blockd.access import allowed
+from blockd.api.schemas import metadata, nothing, one
+from blockd.db import volumes
 from blockd.service import Service
-from blockd.sight import allowed
 from core.api.action import Action
 from core.api.call import Call
 from core.api.fault import Fault

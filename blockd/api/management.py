@@ -6,14 +6,14 @@ from collections.abc import Callable
 from operator import itemgetter
 from typing import Any
 
-from blockd import management
+from blockd.access import own_project
+from blockd.api.listing import whole
 from blockd.api.paths import both
-from blockd.api.shape import DESCRIPTION, NAME, flag, metadata, one, stripped, uuid
+from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, one, stripped, uuid
 from blockd.api.snapshots import shown as snapshot_shown
 from blockd.api.volume_view import context_of, full
-from blockd.listing import whole
+from blockd.operations import manage_existing
 from blockd.service import Service
-from blockd.sight import own_project
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.route import Route
@@ -91,7 +91,7 @@ class Management:
         given = {**call.part("volume")}
         given["name"] = stripped(given.get("name"))
         async with self._database.write() as db:
-            row = await management.take_volume(db, self._service, call, given)
+            row = await manage_existing.take_volume(db, self._service, call, given)
             context = await context_of(db, self._service, [row])
         # as in Cinder: it begins as what it is on its way to
         return {"volume": full(call, {**row, "status": "creating"}, context)}
@@ -100,9 +100,9 @@ class Management:
         """Take a snapshot of the library back."""
         call.allow(of={"project_id": own_project(call)})
         given = call.part("snapshot")
-        info = await management.in_library(self._service, given["volume_id"])
+        info = await manage_existing.in_library(self._service, given["volume_id"])
         async with self._database.write() as db:
-            row = await management.take_snapshot(db, self._service, call, given, info)
+            row = await manage_existing.take_snapshot(db, self._service, call, given, info)
         return {"snapshot": snapshot_shown(call, row)}
 
     def _page(self, call: Call, found: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -110,7 +110,7 @@ class Management:
         host = call.query.get("host")
         if host is None:
             raise bad_request("Invalid host: name one.")
-        management.check_host(self._service, host)
+        manage_existing.check_host(self._service, host)
         limit, start = whole(call, "limit", 10**6), whole(call, "offset", 10**6) or 0
         found = ordered(found, call.query.get("sort") or "reference:asc")
         marker = call.query.get("marker")
@@ -130,7 +130,7 @@ class Management:
     async def volumes_detail(self, call: Call) -> dict[str, Any]:
         """With everything."""
         async with self._database.read() as db:
-            found = await management.manageable_volumes(db)
+            found = await manage_existing.manageable_volumes(db)
         return {"manageable-volumes": self._page(call, found)}
 
     async def snapshots(self, call: Call) -> dict[str, Any]:
@@ -142,7 +142,7 @@ class Management:
         """With everything."""
         call.allow()
         async with self._database.read() as db:
-            found = await management.manageable_snapshots(db, self._service)
+            found = await manage_existing.manageable_snapshots(db, self._service)
         return {"manageable-snapshots": self._page(call, found)}
 
 

@@ -6,11 +6,11 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from blockd import snapshots, volumes
+from blockd.access import allowed
 from blockd.api.paths import both
-from blockd.api.shape import metadata, one
+from blockd.api.schemas import metadata, one
+from blockd.db import snapshots, volumes
 from blockd.service import Service
-from blockd.sight import allowed
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route

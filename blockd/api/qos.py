@@ -7,12 +7,12 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd import volume_types
+from blockd.api.listing import Listing, answer, page
+from blockd.api.listing import truth as asked
 from blockd.api.paths import both, links
-from blockd.api.shape import FULL_NAME, one, specs
+from blockd.api.schemas import FULL_NAME, one, specs
+from blockd.db import volume_types
 from blockd.fault import absent
-from blockd.listing import Listing, answer, page
-from blockd.listing import truth as asked
 from blockd.service import Service
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request, conflict

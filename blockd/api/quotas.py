@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd import quotas
+from blockd.access import named_project
+from blockd.api.listing import truth as asked
 from blockd.api.paths import both
-from blockd.api.shape import number, one
-from blockd.listing import truth as asked
+from blockd.api.schemas import number, one
+from blockd.db import quotas
 from blockd.service import Service
-from blockd.sight import named_project
 from core.api.call import Call
 from core.api.fault import bad_request
 from core.api.route import Route

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd import names, snapshots, volumes, work
+from blockd.access import about, allowed, own_project, row_of
+from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both
-from blockd.api.shape import DESCRIPTION, NAME, flag, metadata, nothing, one, stripped, truth
-from blockd.listing import Listing, Page, answer, owned, page
+from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, nothing, one, stripped, truth
+from blockd.db import job_queue, references, snapshots, volumes
 from blockd.service import Service
-from blockd.sight import about, allowed, own_project, row_of
 from blockd.states import SNAPSHOT_STATUSES, SnapshotEvent
 from blockd.times import instant, instant_or_none
 from core.api.action import Action, Actions
@@ -181,7 +181,7 @@ class Snapshots:
         """Show a snapshot."""
         async with self._database.read() as db:
             row = await self._row(db, call)
-        return {"snapshot": {**extended(call, row), **names.place_of(call, row)}}
+        return {"snapshot": {**extended(call, row), **references.place_of(call, row)}}
 
     async def update(self, call: Call) -> dict[str, Any]:
         """Change name or description."""
@@ -218,7 +218,7 @@ class Snapshots:
         async with self._database.write() as db:
             row = await self._row(db, call)
             if status != "deleting":
-                await work.forget(db, row["id"], "snapshot.delete")
+                await job_queue.forget(db, row["id"], "snapshot.delete")
             await snapshots.change(db, self._service, row["id"], status=status)
 
     async def report(self, call: Call) -> None:

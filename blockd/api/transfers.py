@@ -10,13 +10,13 @@ import hmac
 from collections.abc import Sequence
 from typing import Any
 
-from blockd import names, quotas, snapshots, volumes
+from blockd.access import allowed, own_project
+from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both, links
-from blockd.api.shape import NAME, flag, one, stripped, truth, uuid
+from blockd.api.schemas import NAME, flag, one, stripped, truth, uuid
+from blockd.db import quotas, references, snapshots, volumes
 from blockd.fault import absent
-from blockd.listing import Listing, Page, answer, owned, page
 from blockd.service import Service
-from blockd.sight import allowed, own_project
 from blockd.states import VolumeEvent
 from blockd.tables import transfer
 from blockd.times import instant
@@ -144,7 +144,7 @@ class Transfers:
                 raise bad_request("A volume in a group cannot be transferred.")
             if await volumes.attachments_of(db, volume["id"]):
                 raise bad_request(f"Volume {volume['id']} is being attached.")
-            await names.check_free_to_leave(db, volume)
+            await references.check_free_to_leave(db, volume)
             alone = truth(given.get("no_snapshots", False)) or call.microversion < (3, 55)
             pins = await volumes.snapshots_of(db, volume["id"])
             check_whole(pins)
@@ -200,7 +200,7 @@ class Transfers:
         check_whole(pins)
         if row["no_snapshots"] and pins:
             raise bad_request("The volume has snapshots, which are not part of the offer.")
-        await names.check_free_to_leave(db, volume)
+        await references.check_free_to_leave(db, volume)
         type_name = (await quotas.type_names(db)).get(volume["volume_type_id"], "")
         size = volume["size"] + sum(pin["size"] for pin in pins)
         wanted = {"volumes": 1, "gigabytes": size, "snapshots": len(pins)}

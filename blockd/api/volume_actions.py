@@ -4,28 +4,22 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd import (
-    attachments,
-    making,
-    management,
-    names,
-    quotas,
-    reimage,
-    removal,
-    serving,
-    snapshots,
-    uploads,
-    volume_types,
-    volumes,
-    work,
-)
+from blockd.access import about, allowed, row_of
 from blockd.api.attach_actions import AttachActions
 from blockd.api.image_metadata import ImageMetadata
 from blockd.api.paths import both
-from blockd.api.shape import flag, nothing, one, truth, uuid, whole
-from blockd.copying import owner_of
+from blockd.api.schemas import flag, nothing, one, truth, uuid, whole
+from blockd.db import attachments, job_queue, quotas, references, snapshots, volume_types, volumes
+from blockd.operations import (
+    create_volume,
+    delete_volume,
+    export_placement,
+    manage_existing,
+    reimage,
+    upload_to_image,
+)
+from blockd.operations.copy_volume import owner_of
 from blockd.service import Service
-from blockd.sight import about, allowed, row_of
 from blockd.states import STATUSES, SnapshotEvent, VolumeEvent
 from core.api.action import Action, Actions
 from core.api.call import Call
@@ -45,7 +39,7 @@ RESET = Shape(
     least=1,
     more=False,
 )
-EXTEND = one("new_size", whole(1, making.GIB_MAX))
+EXTEND = one("new_size", whole(1, create_volume.GIB_MAX))
 RETYPE = Shape(
     {
         "new_type": text(1, 255),
@@ -58,8 +52,8 @@ UPLOAD = Shape(
     {
         "image_name": text(1, 255),
         "force": nullable(flag),
-        "disk_format": nullable(choice(*uploads.DISK_FORMATS)),
-        "container_format": nullable(choice(*uploads.CONTAINER_FORMATS)),
+        "disk_format": nullable(choice(*upload_to_image.DISK_FORMATS)),
+        "container_format": nullable(choice(*upload_to_image.CONTAINER_FORMATS)),
         "visibility": nullable(choice("community", "public", "private", "shared")),
         "protected": nullable(flag),
     },
@@ -148,9 +142,11 @@ class VolumeActions:
             wanted = {"gigabytes": size - row["size"]}
             await quotas.check(db, project_id, wanted, type_names.get(row["volume_type_id"], ""))
             await volumes.begin(db, self._service, row, VolumeEvent.EXTEND)
-            wait_s = await names.patience_s(db, row["engine_id"])
+            wait_s = await references.patience_s(db, row["engine_id"])
             job = "volume.extend"
-            await work.add(db, self._service, call, job, row["id"], deadline_s=wait_s, size=size)
+            await job_queue.add(
+                db, self._service, call, job, row["id"], deadline_s=wait_s, size=size
+            )
 
     async def extended(self, call: Call) -> None:
         """What the compute service says of an extension; it was complete before it was told."""
@@ -198,13 +194,13 @@ class VolumeActions:
             row, newest = await self._revertible(db, call)
             await volumes.begin(db, self._service, row, VolumeEvent.REVERT)
             await snapshots.begin(db, self._service, newest, SnapshotEvent.REVERT)
-            await work.add(
+            await job_queue.add(
                 db,
                 self._service,
                 call,
                 "volume.revert",
                 row["id"],
-                deadline_s=await names.patience_s(db, row["engine_id"]),
+                deadline_s=await references.patience_s(db, row["engine_id"]),
                 snapshot_id=newest["id"],
                 engine_snapshot_id=newest["engine_snapshot_id"],
                 owner=owner,
@@ -258,7 +254,7 @@ class VolumeActions:
         async with self._database.write() as db:
             row = await self._row(db, call)
             given = call.body["os-volume_upload_image"]
-            return await uploads.begin(db, self._service, call, row, given)
+            return await upload_to_image.begin(db, self._service, call, row, given)
 
     async def reset(self, call: Call) -> None:
         """Set a status by hand."""
@@ -277,13 +273,13 @@ class VolumeActions:
             found = await volumes.attachments_of(db, row["id"]) if detached else []
             await attachments.check_no_server(db, self._service, call, *found)
         for one_of in found:  # nobody may go on writing through what is forgotten
-            await serving.close_export(self._service, one_of)
+            await export_placement.close_export(self._service, one_of)
         async with self._database.write() as db:
             for one_of in found:
                 await attachments.remove(db, self._service, one_of)
             if changes.get("status", "deleting") != "deleting":
-                await work.forget(db, row["id"], "volume.delete")
-                await work.check_idle(db, row["group_id"] or "", "group.delete")
+                await job_queue.forget(db, row["id"], "volume.delete")
+                await job_queue.check_idle(db, row["group_id"] or "", "group.delete")
             await volumes.change(db, self._service, row["id"], **changes)
 
     async def force_delete(self, call: Call) -> None:
@@ -291,13 +287,13 @@ class VolumeActions:
         async with self._database.write() as db:
             row = await row_of(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
             call.allow(of=about(row))
-            await removal.begin(db, self._service, call, row, force=True)
+            await delete_volume.begin(db, self._service, call, row, force=True)
 
     async def unmanage(self, call: Call) -> None:
         """Forget it here and leave it in the library, where it can be managed again."""
         async with self._database.write() as db:
             row = await self._row(db, call)
-            await management.forget_volume(db, row)
+            await manage_existing.forget_volume(db, row)
 
     async def migrate(self, call: Call) -> None:
         """There is one backend, and the ring moves data by itself."""

@@ -8,12 +8,12 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd import volume_types
+from blockd.api.listing import Listing, Page, answer, page
+from blockd.api.listing import truth as asked
 from blockd.api.paths import both
-from blockd.api.shape import FULL_NAME, LONG_TEXT, flag, one, specs, stripped, truth
+from blockd.api.schemas import FULL_NAME, LONG_TEXT, flag, one, specs, stripped, truth
+from blockd.db import volume_types
 from blockd.fault import absent
-from blockd.listing import Listing, Page, answer, page
-from blockd.listing import truth as asked
 from blockd.service import Service
 from core.api.action import Action, Actions
 from core.api.call import Answer, Call

@@ -6,10 +6,10 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from blockd import quotas, volumes
+from blockd.access import about
 from blockd.api.paths import links
+from blockd.db import quotas, volumes
 from blockd.service import Service
-from blockd.sight import about
 from blockd.times import instant, instant_or_none
 from core.api.call import Call
 from core.sql.database import Connection

@@ -7,14 +7,15 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd import groups, making, names, removal, volumes
+from blockd.access import about, allowed, own_project
+from blockd.api.listing import Listing, Page, answer, conditions, owned, page
+from blockd.api.listing import truth as asked
 from blockd.api.paths import both
-from blockd.api.shape import DESCRIPTION, NAME, flag, metadata, one, stripped, uuid
+from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, one, stripped, uuid
 from blockd.api.volume_view import brief, context_of, extended, full
-from blockd.listing import Listing, Page, answer, conditions, owned, page
-from blockd.listing import truth as asked
+from blockd.db import groups, references, volumes
+from blockd.operations import create_volume, delete_volume
 from blockd.service import Service
-from blockd.sight import about, allowed, own_project
 from blockd.times import parsed
 from core.api.call import Answer, Call
 from core.api.fault import bad_request
@@ -174,7 +175,7 @@ class Volumes:
                 f"Additional properties are not allowed ('{unknown[0][:80]}' was unexpected)"
             )
         given["imageRef"] = given.get("imageRef") or given.get("image_id")
-        making.check_sources(given)
+        create_volume.check_sources(given)
         for name in ("snapshot_id", "source_volid", "backup_id"):
             if given.get(name):
                 uuid(given[name], name)
@@ -182,7 +183,7 @@ class Volumes:
             given["backup_id"] = None
         async with self._database.write() as db:
             group_id = await self._group(db, call, given)
-            row = await making.begin(db, self._service, call, given, group_id=group_id)
+            row = await create_volume.begin(db, self._service, call, given, group_id=group_id)
             context = await context_of(db, self._service, [row])
         return {"volume": full(call, row, context)}
 
@@ -204,7 +205,7 @@ class Volumes:
         async with self._database.read() as db:
             row = await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
             context = await context_of(db, self._service, [row])
-        return {"volume": {**extended(call, row, context), **names.place_of(call, row)}}
+        return {"volume": {**extended(call, row, context), **references.place_of(call, row)}}
 
     async def update(self, call: Call) -> dict[str, Any]:
         """Change name, description or metadata."""
@@ -233,5 +234,5 @@ class Volumes:
             row = await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
             if force:
                 call.allow("volume:force_delete", of=about(row))
-            await removal.begin(db, self._service, call, row, cascade=cascade, force=force)
+            await delete_volume.begin(db, self._service, call, row, cascade=cascade, force=force)
         return Answer(None, 202)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from blockd import attachments, serving
+from blockd.db import attachments
 from blockd.jobs.handler import Finish, JobHandler, nothing
+from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import AttachmentEvent
 from core.sql import rows
@@ -18,7 +19,7 @@ async def expire(service: Service, work: Row) -> Finish:
         if not await rows.move(db, attachments.TABLE, name, AttachmentEvent.EXPIRED.value, {}):
             return nothing
         row = await attachments.get(db, name)
-    await serving.close_export(service, row)
+    await export_placement.close_export(service, row)
 
     async def finish(db: Connection) -> None:
         await attachments.remove(db, service, row)

@@ -11,15 +11,17 @@ from contextlib import suppress
 
 import msgspec
 
-from blockd import backups, manifest, messages, names, serving, snapshots, volumes
-from blockd import work as queue
-from blockd.copying import WrittenSince, last_writer
+from blockd.backup import manifest
+from blockd.backup.manifest import CHUNK_BYTES, About, Chunk, Manifest
+from blockd.db import backups, messages, references, snapshots, volumes
+from blockd.db import job_queue as queue
+from blockd.db.volume_types import TABLE as TYPES
 from blockd.jobs.handler import Finish, JobHandler, nothing
 from blockd.jobs.volumes import make_empty
-from blockd.manifest import CHUNK_BYTES, About, Chunk, Manifest
+from blockd.operations import export_placement
+from blockd.operations.copy_volume import WrittenSince, last_writer
 from blockd.service import GIB, Service
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
-from blockd.volume_types import TABLE as TYPES
 from core.errors import Conflict, NotFound, Refused
 from core.jobs.attempt import confirm
 from core.sql import rows
@@ -35,7 +37,7 @@ async def _pin(service: Service, row: Row, volume: Row) -> tuple[str, str]:
             found = await snapshots.get(db, row["snapshot_id"])
         return found["engine_id"], found["engine_snapshot_id"]
     pin = f"backup-{row['id']}"
-    await serving.flush(service, volume["engine_id"])
+    await export_placement.flush(service, volume["engine_id"])
     with suppress(Conflict):
         await service.volumes.snapshot(volume["engine_id"], pin)
     return volume["engine_id"], pin
@@ -178,7 +180,7 @@ async def restore(service: Service, work: Row) -> Finish:
     if asked["fresh"]:
         await make_empty(service, volume, kind or {"extra_specs": {}})
     else:
-        await names.check_unread(service, volume["engine_id"])
+        await references.check_unread(service, volume["engine_id"])
         with suppress(Conflict):  # an earlier attempt has made it
             await service.volumes.snapshot(volume["engine_id"], _before(work))
     own = _writer(work)
@@ -208,7 +210,9 @@ async def restore(service: Service, work: Row) -> Finish:
         if not asked["fresh"]:
             engine_id = volume["engine_id"]
             await queue.follow(db, service, work, "volume.unpin", engine_id, pin=_before(work))
-        await names.leave(db, service, work, volume["engine_id"])  # removed meanwhile, by force
+        await references.leave(
+            db, service, work, volume["engine_id"]
+        )  # removed meanwhile, by force
 
     return finish
 
@@ -246,7 +250,7 @@ async def on_restore_failure(service: Service, db: Connection, work: Row, reason
     if asked["fresh"]:
         await volumes.move(db, service, asked["volume_id"], VolumeEvent.NOT_CREATED)
         # it may have been removed, by force, before its data was made
-        await names.leave(db, service, work, asked["volume_id"])
+        await references.leave(db, service, work, asked["volume_id"])
     elif volume := await rows.by_id(db, volumes.TABLE, asked["volume_id"]):
         back = {"engine_id": volume["engine_id"], "pin": _before(work), "own": _writer(work)}
         await queue.follow(

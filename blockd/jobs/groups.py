@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from blockd import groups, messages, names, serving, snapshots, volumes
+from blockd.db import groups, messages, references, snapshots, volumes
 from blockd.jobs.handler import Finish, JobHandler
+from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import SnapshotEvent, VolumeEvent
 from core.errors import NotFound, Unavailable
@@ -18,7 +19,7 @@ async def delete(service: Service, work: Row) -> Finish:
     async with service.database.read() as db:
         members = [row for row in await groups.volumes_of(db, group_id) if going(row)]
     for row in members:
-        await names.remove(service, row["engine_id"], of=row["id"])
+        await references.remove(service, row["engine_id"], of=row["id"])
 
     async def finish(db: Connection) -> None:
         for row in members:
@@ -66,7 +67,9 @@ async def snapshot(service: Service, work: Row) -> Finish:
         for earlier in range(1, work["attempts"]):
             await service.volumes.drop_snapshot(pin["engine_id"], _position(pin, earlier))
     taken = {pin["id"]: _position(pin, work["attempts"]) for pin in pins}
-    await serving.snapshot_together(service, [(pin["engine_id"], taken[pin["id"]]) for pin in pins])
+    await export_placement.snapshot_together(
+        service, [(pin["engine_id"], taken[pin["id"]]) for pin in pins]
+    )
 
     async def finish(db: Connection) -> None:
         await _set(db, service, work["subject_id"], "available")
@@ -126,13 +129,13 @@ async def drop_snapshot(service: Service, work: Row) -> Finish:
         pins = await groups.snapshots_of(db, group_snapshot_id)
     for pin in pins:
         for position in await _positions(service, pin):
-            await names.remove_pin(service, pin["engine_id"], position)
+            await references.remove_pin(service, pin["engine_id"], position)
 
     async def finish(db: Connection) -> None:
         for pin in pins:
             await snapshots.remove(db, pin)
         await rows.delete(db, groups.SNAPSHOTS, groups.SNAPSHOTS.c.id == group_snapshot_id)
-        await names.leave(db, service, work, *(pin["engine_id"] for pin in pins))
+        await references.leave(db, service, work, *(pin["engine_id"] for pin in pins))
 
     return finish
 

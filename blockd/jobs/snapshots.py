@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from blockd import messages, names, serving, snapshots
-from blockd import work as queue
+from blockd.db import job_queue as queue
+from blockd.db import messages, references, snapshots
 from blockd.jobs.handler import Finish, JobHandler, nothing
+from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import SnapshotEvent
 from core.errors import Conflict
@@ -18,7 +19,7 @@ async def create(service: Service, work: Row) -> Finish:
     """Remember a position; what the clients of an attached volume have written is made durable first."""
     async with service.database.read() as db:
         row = await snapshots.get(db, work["subject_id"])
-    await serving.flush(service, row["engine_id"])
+    await export_placement.flush(service, row["engine_id"])
     with suppress(Conflict):  # an earlier attempt has made it
         await service.volumes.snapshot(row["engine_id"], row["engine_snapshot_id"])
 
@@ -41,11 +42,11 @@ async def delete(service: Service, work: Row) -> Finish:
         row = await snapshots.get(db, work["subject_id"])
     if row["status"] != "deleting":  # an administrator has thought better of it
         return nothing
-    await names.remove_pin(service, row["engine_id"], row["engine_snapshot_id"])
+    await references.remove_pin(service, row["engine_id"], row["engine_snapshot_id"])
 
     async def finish(db: Connection) -> None:
         await snapshots.remove(db, row)
-        await names.leave(db, service, work, row["engine_id"])
+        await references.leave(db, service, work, row["engine_id"])
 
     return finish
 

@@ -10,9 +10,10 @@ from contextlib import suppress
 
 import sqlalchemy as sa
 
-from blockd import messages, serving, volumes
-from blockd import work as queue
+from blockd.db import job_queue as queue
+from blockd.db import messages, volumes
 from blockd.jobs.handler import Finish, JobHandler
+from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import VolumeEvent
 from core.api.context import RequestContext
@@ -35,7 +36,7 @@ async def upload(service: Service, work: Row) -> Finish:
     pin = pin_of(work)
     status = await _status(service, work)
     if status == "queued":
-        await serving.flush(service, row["engine_id"])
+        await export_placement.flush(service, row["engine_id"])
         with suppress(Conflict):  # an earlier attempt has made it
             await service.volumes.snapshot(row["engine_id"], pin)
         async with service.database.write() as db:

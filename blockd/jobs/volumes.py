@@ -8,12 +8,13 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 
-from blockd import attachments, messages, names, removal, serving, snapshots, volume_types, volumes
-from blockd import work as queue
-from blockd.copying import copy, last_writer
-from blockd.filesystems import Filesystem, format_volume
+from blockd.db import attachments, messages, references, snapshots, volume_types, volumes
+from blockd.db import job_queue as queue
 from blockd.jobs import uploads
 from blockd.jobs.handler import Finish, JobHandler, nothing
+from blockd.operations import delete_volume, export_placement
+from blockd.operations.copy_volume import copy, last_writer
+from blockd.operations.filesystems import Filesystem, format_volume
 from blockd.service import GIB, Service
 from blockd.states import SnapshotEvent, VolumeEvent
 from core.api.context import RequestContext
@@ -95,7 +96,7 @@ async def create(service: Service, work: Row) -> Finish:
 async def _from_volume(service: Service, row: Row, kind: Row, asked: Row) -> None:
     """Through a snapshot that nobody else sees, of now or of a time in the past."""
     pin = copy_pin(row["id"])
-    await serving.flush(service, asked["engine_id"])
+    await export_placement.flush(service, asked["engine_id"])
     with suppress(Conflict):  # an earlier attempt has made it
         await service.volumes.snapshot(asked["engine_id"], pin, time_us=asked.get("time_us"))
     await make_from(service, row, kind, asked["engine_id"], pin)
@@ -136,16 +137,16 @@ async def delete(service: Service, work: Row) -> Finish:
     if row["status"] != "deleting":  # an administrator has thought better of it
         return nothing
     if source is not None:  # it may never have become a copy
-        await names.remove_pin(service, source["engine_id"], copy_pin(row["id"]))
+        await references.remove_pin(service, source["engine_id"], copy_pin(row["id"]))
     for one in attached:  # only a forced delete finds any
-        await serving.close_export(service, one)
+        await export_placement.close_export(service, one)
     for engine_id in {row["engine_id"], *(pin["engine_id"] for pin in pins)}:
-        await names.remove(service, engine_id, of=row["id"])
+        await references.remove(service, engine_id, of=row["id"])
 
     async def finish(db: Connection) -> None:
         await volumes.remove(db, row)
         if source is not None:
-            await names.leave(db, service, work, source["engine_id"])
+            await references.leave(db, service, work, source["engine_id"])
 
     return finish
 
@@ -162,7 +163,7 @@ async def let_go(service: Service, work: Row) -> Finish:
     context = RequestContext(service.policy, whose, request_id=work["request_id"])
 
     async def finish(db: Connection) -> None:
-        await removal.let_go(db, service, context, work["subject_id"])
+        await delete_volume.let_go(db, service, context, work["subject_id"])
 
     return finish
 
@@ -171,9 +172,11 @@ async def extend(service: Service, work: Row) -> Finish:
     """Grow a volume, through its exports while it is attached."""
     row, _ = await _rows(service, work)
     size = int(work["parameters"]["size"])
-    await names.check_unread(service, row["engine_id"])  # a copy has the size that it was promised
+    await references.check_unread(
+        service, row["engine_id"]
+    )  # a copy has the size that it was promised
     with suppress(Conflict):  # already that large: an earlier attempt
-        await serving.resize(service, row["engine_id"], size * GIB)
+        await export_placement.resize(service, row["engine_id"], size * GIB)
 
     async def finish(db: Connection) -> None:
         await volumes.change(db, service, row["id"], size=size)
@@ -199,7 +202,7 @@ async def revert(service: Service, work: Row) -> Finish:
     """Make a volume what it was at its newest snapshot."""
     row, _ = await _rows(service, work)
     pin, own = work["parameters"], f"revert {work['id']}"
-    await names.check_unread(service, row["engine_id"])
+    await references.check_unread(service, row["engine_id"])
     writer = await last_writer(service.volumes, row["engine_id"], pin.get("owner"), own)
     await service.volumes.revert(row["engine_id"], pin["engine_snapshot_id"], writer, own)
 
@@ -251,17 +254,17 @@ async def on_reimage_failure(service: Service, db: Connection, work: Row, reason
 
 async def tidy_library(service: Service, work: Row) -> Finish:
     """Remove a volume of the library that lost its place, or never got one; who names it is asked now."""
-    await names.remove(service, work["subject_id"])
+    await references.remove(service, work["subject_id"])
     return nothing
 
 
 async def unpin(service: Service, work: Row) -> Finish:
     """Forget a position that the service took for itself, for something that came to nothing."""
     engine_id = work["subject_id"]
-    await names.remove_pin(service, engine_id, work["parameters"]["pin"])
+    await references.remove_pin(service, engine_id, work["parameters"]["pin"])
 
     async def finish(db: Connection) -> None:
-        await names.leave(db, service, work, engine_id)
+        await references.leave(db, service, work, engine_id)
 
     return finish
 

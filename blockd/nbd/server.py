@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import NamedTuple, cast
 
-from blockd.export import Export
+from blockd.nbd.export import Export
 from blockd.nbd.negotiation import Agreed, Negotiation, Offer
 from blockd.nbd.psk import Psk, psk_context
 from blockd.nbd.transmission import Transmission

@@ -14,8 +14,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import cast
 
-from blockd.export import Export
 from blockd.nbd import wire
+from blockd.nbd.export import Export
 from blockd.nbd.negotiation import ALLOCATION, DIFFERENCE, Agreed
 from blockd.nbd.wire import Command, Error, Flag, Replies, Request, StatusRun
 from core.errors import Corrupt, Full, Refused, RingstackError

@@ -11,7 +11,7 @@ from contextlib import suppress
 
 import sqlalchemy as sa
 
-from blockd.filesystems import Filesystem
+from blockd.operations.filesystems import Filesystem
 from blockd.volume_api import Volume, VolumeRequest
 from computed import guest, hosts, local_disks, making, servers
 from computed.api.server_shape import DNS_LABEL

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from functools import wraps
 from typing import Any
 
-from blockd.port import ExportInfo, ExportRow, Limits
+from blockd.contract import ExportInfo, ExportRow, Limits
 from computed.outside import ConsoleLine
 from core.errors import NotFound, Unavailable
 from sim.plane.world import World
@@ -73,7 +73,7 @@ class Export:
 
 
 class Exports:
-    """`blockd.port.Exports` of all nodes: daemons that go on when the API dies. `clients`: how many guests use an attachment."""
+    """`blockd.contract.Exports` of all nodes: daemons that go on when the API dies. `clients`: how many guests use an attachment."""
 
     def __init__(self, volumes: MemoryVolumes, clients: Callable[[str], int]) -> None:
         self._volumes = volumes
@@ -137,7 +137,7 @@ class Exports:
 
 
 class Nodes:
-    """`blockd.port.Nodes`: one daemon is near to everybody."""
+    """`blockd.contract.Nodes`: one daemon is near to everybody."""
 
     def __init__(self, exports: Any) -> None:
         self._exports = exports
@@ -158,7 +158,7 @@ class Nodes:
 
 
 class Chunks:
-    """`blockd.port.Chunks` over a dictionary."""
+    """`blockd.contract.Chunks` over a dictionary."""
 
     def __init__(self) -> None:
         self.objects: dict[tuple[str, str], bytes] = {}

@@ -6,7 +6,7 @@ import json
 
 import sqlalchemy as sa
 
-from blockd import volumes
+from blockd.db import volumes
 from tests.console_site import ConsoleSite, Person
 
 FAILING_TEMPLATE = {

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from blockd import snapshots, volumes
+from blockd.db import snapshots, volumes
 from core.http.message import Request
 from dashboard.servers import DETACH_S, detaching
 from dashboard.visit import Visit

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from blockd import attachments
+from blockd.db import attachments
 from core.sql import rows
 from tests.compute_site import ComputeSite
 

@@ -10,10 +10,11 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from blockd import manifest, times
+from blockd import times
 from blockd.api.backups import decoded
-from blockd.api.shape import metadata, number, specs
-from blockd.manifest import CHUNK_BYTES, Chunk, Manifest
+from blockd.api.schemas import metadata, number, specs
+from blockd.backup import manifest
+from blockd.backup.manifest import CHUNK_BYTES, Chunk, Manifest
 from core.api.fault import Fault
 from core.errors import Corrupt
 from imaged import locations

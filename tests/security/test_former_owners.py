@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from blockd.port import ExportInfo
+from blockd.contract import ExportInfo
 from blockd.times import instant
 from tests.block_site import BlockSite, MemoryExports
 

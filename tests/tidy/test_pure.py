@@ -25,9 +25,9 @@ TYPES_ONLY = {
 # protocols, plain types and constants: nothing in them runs
 VALUES = {
     "authd.settings.Settings",
-    "blockd.port.ExportInfo",
-    "blockd.port.ExportRow",
-    "blockd.port.Limits",
+    "blockd.contract.ExportInfo",
+    "blockd.contract.ExportRow",
+    "blockd.contract.Limits",
     "core.api.call.Call",
     "core.http.server.Request",
     "core.http.server.Response",

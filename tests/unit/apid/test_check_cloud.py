@@ -10,7 +10,7 @@ import sqlalchemy as sa
 
 from apid.check.checker import Checker, Mended, Wanted
 from apid.check.mend import Services
-from blockd import attachments, volumes
+from blockd.db import attachments, volumes
 from computed import servers
 from computed.port import RUNNING
 from computed.tables import provider

@@ -7,7 +7,7 @@ import json
 
 import pytest
 
-from blockd import backups, work
+from blockd.db import backups, job_queue
 from core.sql import rows
 from tests.block_site import BlockSite
 
@@ -231,7 +231,9 @@ def test_a_backup_that_is_removed_too_soon_leaves_all_else_as_it_was(site: Block
         """Both wait for their next attempt."""
         async with site.database.write() as db:
             later = {"lease_us": site.env.wall_us() + 10**8}
-            await rows.update_where(db, work.TABLE, later, work.TABLE.c.kind.like("backup.%"))
+            await rows.update_where(
+                db, job_queue.TABLE, later, job_queue.TABLE.c.kind.like("backup.%")
+            )
 
     site.run(wait())
     for name in (fresh, made):

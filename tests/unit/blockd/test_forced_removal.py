@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from blockd import snapshots
+from blockd.db import snapshots
 from core.sql import rows
 from tests.block_site import BlockSite
 

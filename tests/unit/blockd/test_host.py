@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from blockd import wire
-from blockd.calls import Calls, DaemonExports
-from blockd.host import Host, read_served
-from blockd.main import last_port
+from blockd.agent import wire
+from blockd.agent.export_manager import Host, read_served
+from blockd.agent.main import last_port
+from blockd.agent.rpc import Calls, DaemonExports
+from blockd.agent.spool import Spool
+from blockd.agent.wire import OpenCall, RelayCall
+from blockd.contract import Limits
 from blockd.nbd.server import NbdServer, tls_of
 from blockd.nbd.wire import Command, Error
-from blockd.port import Limits
-from blockd.spool import Spool
-from blockd.wire import OpenCall, RelayCall
 from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
 from core.real import RealEnv
 from core.rpc.frame import Frame

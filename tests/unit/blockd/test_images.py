@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from blockd.making import root_snapshot
+from blockd.operations.create_volume import root_snapshot
 from core.errors import NotFound
 from imaged.image_api import Image
 from tests.block_site import BlockSite

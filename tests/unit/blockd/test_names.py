@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from blockd import work
 from blockd.app import worker_of
+from blockd.db import job_queue
 from blockd.jobs.snapshots import delete as delete_snapshot
 from core.errors import NotFound, Unavailable
 from core.sql import rows
@@ -190,7 +190,7 @@ def test_a_volume_that_is_just_being_removed_with_its_group_is_not_put_right(
 
     async def begin_it() -> None:
         async with site.database.write() as db:
-            await work.claim(db, "node2/other", site.env.wall_us(), 16)
+            await job_queue.claim(db, "node2/other", site.env.wall_us(), 16)
 
     site.run(begin_it())
     assert act(site, volume, "os-reset_status", who="admin", status="available") == 409
@@ -251,7 +251,7 @@ def test_of_two_snapshots_that_go_together_the_last_takes_its_volume_along(site:
 
     async def at_once() -> None:
         async with site.service.database.read() as db:
-            asked = await rows.matching(db, work.TABLE, kind="snapshot.delete")
+            asked = await rows.matching(db, job_queue.TABLE, kind="snapshot.delete")
         ends = [await delete_snapshot(site.service, one) for one in asked]
         assert len(ends) == 2
         for end in ends:
@@ -280,7 +280,7 @@ def test_who_waits_for_a_long_copy_does_not_give_up(site: BlockSite, what: str) 
     async def copying(until_us: int) -> None:
         async with site.database.write() as db:
             held = {"owner": "node2/busy", "lease_us": until_us}
-            await rows.update_where(db, work.TABLE, held, work.TABLE.c.subject_id == copy)
+            await rows.update_where(db, job_queue.TABLE, held, job_queue.TABLE.c.subject_id == copy)
 
     site.run(copying(1 << 60))
     if what == "extended":

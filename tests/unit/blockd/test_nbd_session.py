@@ -11,12 +11,12 @@ from typing import Any
 
 import pytest
 
-from blockd.export import Export
+from blockd.contract import Limits
 from blockd.nbd import transmission, wire
+from blockd.nbd.export import Export
 from blockd.nbd.negotiation import ALLOCATION, DIFFERENCE
 from blockd.nbd.server import NbdServer
 from blockd.nbd.wire import Chunk, Command, Error, Flag, Option, Reply
-from blockd.port import Limits
 from tests.unit.blockd.alone_disk import AloneDisk
 from tests.unit.blockd.nbd_client import NbdClient, queries, text
 from volume.contract import Disk

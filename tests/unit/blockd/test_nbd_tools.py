@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from blockd.export import Export
+from blockd.nbd.export import Export
 from blockd.nbd.server import NbdServer, tls_of
 from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, Trust
 from tests import nbd_tools

@@ -6,8 +6,8 @@ import asyncio
 
 import pytest
 
-from blockd.leftovers import end_leftovers
-from blockd.port import Limits
+from blockd.contract import Limits
+from blockd.operations.stale_exports import end_leftovers
 from blockd.volume_api import VolumeAPI
 from tests.block_site import BlockSite
 from tests.unit.blockd.test_attachments import attach, status

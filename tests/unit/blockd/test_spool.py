@@ -13,8 +13,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from blockd import spool as spools
-from blockd.spool import Record, Spool, decode_records, encode_record, resume, spool_root
+from blockd.agent import spool as spools
+from blockd.agent.spool import Record, Spool, decode_records, encode_record, resume, spool_root
 from core.errors import Unavailable
 from core.real import boot_id
 from tests.unit.blockd.alone_disk import AloneDisk

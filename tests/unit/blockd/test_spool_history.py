@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from blockd.spool import Record, Spool, SpooledDisk, resume
+from blockd.agent.spool import Record, Spool, SpooledDisk, resume
 from core.env import Buffer
 from core.errors import Full, RingstackError, Unavailable
 from sim.block_crash import SMALL, in_virtual_time

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 import sqlalchemy as sa
 
-from blockd import work
+from blockd.db import job_queue
 from core.sql import rows
 from tests.block_site import PROJECTS, BlockSite
 
@@ -110,12 +110,14 @@ def test_a_copy_has_the_time_that_a_large_volume_takes(site: BlockSite) -> None:
 
     async def jobs() -> list[tuple[str, int]]:
         async with site.database.read() as db:
-            found = await rows.rows(db, sa.select(work.TABLE).order_by(work.TABLE.c.deadline_us))
+            found = await rows.rows(
+                db, sa.select(job_queue.TABLE).order_by(job_queue.TABLE.c.deadline_us)
+            )
         return [
             (row["kind"], (row["deadline_us"] - row["created_us"]) // 1_000_000) for row in found
         ]
 
-    assert site.run(jobs()) == [(work.CREATE, 600), (work.COPY, 86_400)]
+    assert site.run(jobs()) == [(job_queue.CREATE, 600), (job_queue.COPY, 86_400)]
     site.settle()
     assert {row["status"] for row in site.call("GET", "/volumes/detail").body["volumes"]} == {
         "available"

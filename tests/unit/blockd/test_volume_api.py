@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
-from blockd import work
+from blockd.db import job_queue
 from blockd.volume_api import VolumeAPI, VolumeRequest
 from core.api.context import RequestContext
 from core.auth.policy import Policy
@@ -193,7 +193,7 @@ def test_a_volume_that_is_busy_goes_when_that_is_over(api: Api, busy: str, then:
     site.settle()
     assert site.status("volume", volume) == ("gone" if then == "nothing" else "available")
     assert site.call("GET", "/messages").body["messages"] == []
-    assert api.all(lambda _, db: work.pending(db)) == 0
+    assert api.all(lambda _, db: job_queue.pending(db)) == 0
 
 
 def test_quotas_hold_for_projects_and_not_for_the_service(api: Api) -> None:
@@ -214,7 +214,7 @@ def test_what_is_made_for_a_project_waits_among_its_own_jobs(api: Api) -> None:
     """Disks of many servers of one project are the service's, and keep no other project's waiting."""
     ASKER.set("crowd")
     api("create", SMALL, who="service")
-    jobs = api.all(lambda _, db: rows.rows(db, sa.select(work.TABLE.c.project_id)))
+    jobs = api.all(lambda _, db: rows.rows(db, sa.select(job_queue.TABLE.c.project_id)))
     assert jobs == [{"project_id": "crowd"}]
 
 

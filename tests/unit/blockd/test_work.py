@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable
 import pytest
 import sqlalchemy as sa
 
-from blockd import work
 from blockd.app import worker_of
+from blockd.db import job_queue
 from core.errors import NotFound
 from core.sql import rows
 from tests.block_site import BlockSite
@@ -25,7 +25,7 @@ def test_another_process_finishes_what_one_began(site: BlockSite) -> None:
 
     async def crash() -> None:
         async with site.database.write() as db:
-            await work.claim(db, "node1/dead", site.env.wall_us(), 10)
+            await job_queue.claim(db, "node1/dead", site.env.wall_us(), 10)
 
     site.run(crash())
     site.settle()
@@ -37,7 +37,7 @@ def test_another_process_finishes_what_one_began(site: BlockSite) -> None:
         async with asyncio.timeout(20):
             while True:
                 async with site.database.read() as db:
-                    if not await work.pending(db):
+                    if not await job_queue.pending(db):
                         break
                 await asyncio.sleep(0.01)
         task.cancel()
@@ -77,7 +77,7 @@ def test_what_is_just_being_made_is_removed_after_that(site: BlockSite) -> None:
 
     async def begin(owner: str) -> dict:
         async with site.database.write() as db:
-            claimed = await work.claim(db, owner, site.env.wall_us(), 10)
+            claimed = await job_queue.claim(db, owner, site.env.wall_us(), 10)
         return claimed[0]
 
     held = site.run(begin("node2/busy"))
@@ -89,7 +89,7 @@ def test_what_is_just_being_made_is_removed_after_that(site: BlockSite) -> None:
 
     async def release() -> None:
         async with site.database.write() as db:
-            await work.release(db, held["id"], site.env.wall_us() + 10**9)
+            await job_queue.release(db, held["id"], site.env.wall_us() + 10**9)
 
     site.run(release())
     site.env.advance(40)
@@ -320,11 +320,11 @@ def test_a_database_from_before_overwrites_nothing_that_was_written_since(
 
     async def waiting() -> rows.Row:
         async with site.database.read() as db:
-            return (await rows.rows(db, sa.select(work.TABLE)))[0]
+            return (await rows.rows(db, sa.select(job_queue.TABLE)))[0]
 
     async def put_back(one: rows.Row) -> None:
         async with site.database.write() as db:
-            await rows.insert(db, work.TABLE, one)
+            await rows.insert(db, job_queue.TABLE, one)
 
     async def use() -> None:
         disk = await site.volumes.attach(volume, "guest")

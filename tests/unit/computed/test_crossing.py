@@ -11,7 +11,7 @@ import msgspec
 import pytest
 from msgspec.structs import replace
 
-from blockd import attachments
+from blockd.db import attachments
 from computed import servers
 from computed.agent.loop import Agent, Orders
 from computed.fake import Machine

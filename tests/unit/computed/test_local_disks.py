@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from blockd.filesystems import Filesystem, format_volume
+from blockd.operations.filesystems import Filesystem, format_volume
 from cli.main import find_system_tools
 from computed import servers
 from core.errors import Refused

@@ -25,8 +25,8 @@ DEVICE = DeviceIdentity(3, "d3", "installation", 10, 7)
 SERVICES = ("authd", "blockd", "computed", "imaged", "meterd", "networkd", "stackd")
 VERSION_CONSTANTS = (
     *(f"{service}.migrations:HEAD" for service in SERVICES),
-    "blockd.manifest:FORMAT",
-    "blockd.spool:MAGIC",
+    "blockd.backup.manifest:FORMAT",
+    "blockd.agent.spool:MAGIC",
     "meterd.store.block:MAGIC",
     "meterd.store.entry:MAGIC",
     "objectd.log.hints:VERSION",

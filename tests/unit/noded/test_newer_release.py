@@ -12,7 +12,7 @@ import msgspec
 import pytest
 import xxhash
 
-from blockd import manifest
+from blockd.backup import manifest
 from core.errors import Corrupt
 from core.installation import Config, Secrets
 from core.rpc.membership import Member, Roster, Signed, decode_signed, encode_signed

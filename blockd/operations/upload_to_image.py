@@ -7,10 +7,10 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd import volume_types, volumes, work
-from blockd.api.shape import truth
+from blockd.access import about
+from blockd.api.schemas import truth
+from blockd.db import job_queue, volume_types, volumes
 from blockd.service import Service
-from blockd.sight import about
 from blockd.states import USABLE, VolumeEvent
 from blockd.times import instant_or_none
 from core.api.call import Call
@@ -63,7 +63,7 @@ async def begin(
     except Refused as error:
         raise bad_request(error.message) from None
     await volumes.begin(db, service, row, VolumeEvent.UPLOAD)
-    await work.add(
+    await job_queue.add(
         db, service, call, "volume.upload", row["id"], deadline_s=7200, image_id=image.id
     )
     return await _shown(db, row, image.id, attributes)

@@ -8,7 +8,7 @@ import hmac
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from blockd.port import Limits
+from blockd.contract import Limits
 from core.errors import Unavailable
 from volume.contract import Disk
 

@@ -27,7 +27,7 @@ def check(reply: Reply, what: str) -> Reply:
 
 
 class SwiftChunks:
-    """`blockd.port.Chunks` in an account of the service on the object store."""
+    """`blockd.contract.Chunks` in an account of the service on the object store."""
 
     def __init__(self, base: str, identity: ServiceIdentity) -> None:
         self._client = Client(base)

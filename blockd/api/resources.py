@@ -13,8 +13,8 @@ from blockd.api.group_snapshots import GroupSnapshots
 from blockd.api.group_types import GroupTypes
 from blockd.api.groups import Groups
 from blockd.api.management import Management
+from blockd.api.messages_defaults import DefaultTypes, Messages, ResourceFilters, VolumeEncryption
 from blockd.api.metadata import snapshot_metadata, volume_metadata
-from blockd.api.notes import DefaultTypes, Messages, ResourceFilters, VolumeEncryption
 from blockd.api.qos import QosSpecs
 from blockd.api.quotas import Limits, QuotaClasses, QuotaSets
 from blockd.api.snapshots import Snapshots

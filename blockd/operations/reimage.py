@@ -6,7 +6,8 @@ another image has what it had.
 
 from __future__ import annotations
 
-from blockd import making, volumes, work
+from blockd.db import job_queue, volumes
+from blockd.operations import create_volume
 from blockd.service import Service
 from blockd.states import VolumeEvent
 from core.api.context import RequestContext
@@ -24,8 +25,8 @@ async def fitting_image(
     db: Connection, service: Service, context: RequestContext, row: Row, image_id: str
 ) -> Image:
     """An image for which a volume has room. Raises Fault 400, 409."""
-    image = await making.image_of(db, service, context, image_id)
-    if making.image_gib(image) > row["size"]:
+    image = await create_volume.image_of(db, service, context, image_id)
+    if create_volume.image_gib(image) > row["size"]:
         raise bad_request(f"Image {image.id} is larger than the volume.")
     return image
 
@@ -50,7 +51,7 @@ async def begin(
         raise bad_request(f"Volume {row['id']} is attached.")
     await volumes.begin(db, service, row, VolumeEvent.REIMAGE)
     engine_id = service.new_id()
-    await work.add(
+    await job_queue.add(
         db,
         service,
         context,
@@ -58,7 +59,7 @@ async def begin(
         row["id"],
         deadline_s=7200,
         image_id=image.id,
-        image_metadata=making.image_metadata(image),
+        image_metadata=create_volume.image_metadata(image),
         engine_id=engine_id,
         unmarked=unmarked and row["status"] != "error",
     )
@@ -69,12 +70,12 @@ async def call_off(
     db: Connection, service: Service, context: RequestContext, engine_id: str
 ) -> None:
     """Nobody waits any more for these new contents: a volume that has not got them yet keeps what it has."""
-    for job in await rows.matching(db, work.TABLE, kind=KIND):
+    for job in await rows.matching(db, job_queue.TABLE, kind=KIND):
         if job["parameters"]["engine_id"] == engine_id:
-            await work.JOBS.end(db, job["id"])
+            await job_queue.JOBS.end(db, job["id"])
             unmarked = job["parameters"].get("unmarked")
             event = VolumeEvent.UNCHANGED if unmarked else VolumeEvent.NOT_REIMAGED
             await volumes.move(db, service, job["subject_id"], event)
             # whoever is at it goes on making them until he finds his lease gone
             delay_s = 0 if job["owner"] is None else LEASE_US // SECOND_US
-            await work.add(db, service, context, "volume.tidy", engine_id, delay_s=delay_s)
+            await job_queue.add(db, service, context, "volume.tidy", engine_id, delay_s=delay_s)

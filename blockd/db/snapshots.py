@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from blockd import quotas, volumes, work
-from blockd.api.shape import stripped
+from blockd.api.schemas import stripped
+from blockd.db import job_queue, quotas, volumes
 from blockd.fault import absent, wrong_status
 from blockd.service import Service
 from blockd.states import USABLE, SnapshotEvent
@@ -104,7 +104,7 @@ async def create(
     """A new snapshot, and the job that takes it. Raises Fault 400, 413."""
     volumes.check_status(volume, *USABLE)
     row = await add(db, service, context, volume, given)
-    await work.add(db, service, context, "snapshot.create", row["id"], delay_s=delay_s)
+    await job_queue.add(db, service, context, "snapshot.create", row["id"], delay_s=delay_s)
     return row
 
 
@@ -119,7 +119,9 @@ async def delete(
     if row["group_snapshot_id"] is not None:
         raise bad_request("The snapshot belongs to a group snapshot: delete that.")
     await begin(db, service, row, event)
-    await work.add(db, service, context, "snapshot.delete", row["id"], deadline_s=work.REMOVE_S)
+    await job_queue.add(
+        db, service, context, "snapshot.delete", row["id"], deadline_s=job_queue.REMOVE_S
+    )
 
 
 async def remove(db: Connection, row: Row) -> None:

@@ -10,12 +10,20 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from blockd import backups, quotas, snapshots, switches, volume_types, volumes, work
-from blockd.api.shape import number, stripped, truth
+from blockd.access import own_project, row_of
+from blockd.api.schemas import number, stripped, truth
+from blockd.db import (
+    backups,
+    disabled_services,
+    job_queue,
+    quotas,
+    snapshots,
+    volume_types,
+    volumes,
+)
 from blockd.fault import absent
-from blockd.filesystems import Filesystem
+from blockd.operations.filesystems import Filesystem
 from blockd.service import GIB, ZONE, Service
-from blockd.sight import own_project, row_of
 from blockd.times import parsed
 from core.api.context import NOTHING, RequestContext
 from core.api.fault import Fault, bad_request
@@ -51,8 +59,8 @@ class Source(NamedTuple):
     def job(self, *, encrypted: bool) -> tuple[str, int]:
         """The kind of job that makes a volume of this, and how many seconds it may take."""
         if self.kind != "empty" and self.encrypted != encrypted:
-            return work.COPY, COPY_S
-        return work.CREATE, 7200 if self.kind == "image" else 600
+            return job_queue.COPY, COPY_S
+        return job_queue.CREATE, 7200 if self.kind == "image" else 600
 
 
 class Disk(msgspec.Struct):
@@ -283,7 +291,7 @@ async def begin(
     await rows.insert(db, volumes.TABLE, row)
     changed(db, "volume", row["id"])
     if refusal:
-        await work.add(
+        await job_queue.add(
             db,
             service,
             context,
@@ -297,7 +305,7 @@ async def begin(
         await backups.begin_restore(db, service, context, backup_id, row, fresh=True)
     else:
         job, deadline_s = source.job(encrypted=row["encrypted"])
-        await work.add(
+        await job_queue.add(
             db,
             service,
             context,
@@ -312,7 +320,7 @@ async def begin(
 
 async def why_not(db: Connection, kind: Row) -> str:
     """Why the backend takes no new volume of a type, or nothing."""
-    if await switches.is_off(db, switches.VOLUME):
+    if await disabled_services.is_off(db, disabled_services.VOLUME):
         return "The one backend is disabled: an administrator enables it."
     unmet = volume_types.unmet(kind)
     return f"No backend fits the volume type: {unmet}." if unmet else ""

@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
-from blockd import wire
-from blockd.host import Host
-from blockd.port import ExportInfo, ExportRow, Limits
+from blockd.agent import wire
+from blockd.agent.export_manager import Host
+from blockd.contract import ExportInfo, ExportRow, Limits
 from core.env import Env
 from core.errors import Full, RingstackError, Unavailable
 from core.rpc.frame import Frame
@@ -98,7 +98,7 @@ def of_system(error: OSError) -> RingstackError:
 
 
 class DaemonExports:
-    """`blockd.port.Exports` by way of a node's block daemon, or of the node daemon before it, which hands calls on.
+    """`blockd.contract.Exports` by way of a node's block daemon, or of the node daemon before it, which hands calls on.
 
     `node`: the name of a node at the other end of a network; it may be away as a whole.
     """

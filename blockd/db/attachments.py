@@ -9,9 +9,10 @@ import asyncio
 from collections.abc import Sequence
 from typing import Any
 
-from blockd import serving, volume_types, volumes, work
+from blockd.contract import ExportInfo, Limits
+from blockd.db import job_queue, volume_types, volumes
 from blockd.fault import absent
-from blockd.port import ExportInfo, Limits
+from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import RESTING, AttachmentEvent, VolumeEvent
 from blockd.tables import attachment
@@ -104,17 +105,17 @@ async def reserve(
 
 async def expire(db: Connection, service: Service, context: RequestContext, row: Row) -> None:
     """One that nobody completes within a day is given up."""
-    await work.add(db, service, context, "attachment.expire", row["id"], delay_s=24 * ATTACH_S)
+    await job_queue.add(db, service, context, "attachment.expire", row["id"], delay_s=24 * ATTACH_S)
 
 
 async def give_up(service: Service, row: Row) -> None:
     """End one of which nobody has heard. While the daemon that may serve it is away, that is left to the job that expires it."""
     try:
-        await serving.close_export(service, row)
+        await export_placement.close_export(service, row)
     except Unavailable:
         async with service.database.write() as db:
             await leave(db, [row["id"]])
-            await work.hurry(db, service, row["id"], "attachment.expire")
+            await job_queue.hurry(db, service, row["id"], "attachment.expire")
         return
     async with service.database.write() as db:
         await remove(db, service, row)
@@ -149,7 +150,9 @@ async def connect(
     async with service.database.read() as db:
         limits = await limits_of(db, volume)
     host = str(connector.get("host") or "")
-    opening = serving.open_export(service, volume, row, host, read_only=read_only, limits=limits)
+    opening = export_placement.open_export(
+        service, volume, row, host, read_only=read_only, limits=limits
+    )
     info = await asyncio.shield(opening)  # what is opened for somebody who has gone is closed again
     connection = connection_of(volume, row, info, limits)
     return {"engine_id": volume["engine_id"], "connection": connection}
@@ -204,7 +207,7 @@ async def connected(
     connection = export["connection"]
     node = connection["data"]["node"]
     told = [one for one in others if one["connection"]]
-    if any((serving.node_of(one) or node) != node for one in told):
+    if any((export_placement.node_of(one) or node) != node for one in told):
         raise Unavailable("TwoNodes", "the volume is being attached elsewhere: try again")
     changes = {
         "connector": connector,
@@ -224,8 +227,8 @@ async def complete(db: Connection, service: Service, row: Row, **columns: Any) -
     if not await rows.move(db, TABLE, row["id"], AttachmentEvent.COMPLETED.value, changes):
         raise absent("Volume attachment", row["id"])
     await volumes.move(db, service, row["volume_id"], VolumeEvent.ATTACHMENTS_CHANGED)
-    await work.end_for(db, row["id"], "attachment.expire")
-    await work.end_for(db, row["volume_id"], "volume.unstick", work.LET_GO)
+    await job_queue.end_for(db, row["id"], "attachment.expire")
+    await job_queue.end_for(db, row["volume_id"], "volume.unstick", job_queue.LET_GO)
 
 
 def check_host(volume: Row, held: list[Row], host: str | None) -> None:
@@ -237,7 +240,7 @@ def check_host(volume: Row, held: list[Row], host: str | None) -> None:
 async def remove(db: Connection, service: Service, row: Row) -> None:
     """It is gone; the volume is free once no other is left."""
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-    await work.end_for(db, row["id"], "attachment.expire")
+    await job_queue.end_for(db, row["id"], "attachment.expire")
     await settle_status(db, service, row["volume_id"])
 
 
@@ -245,7 +248,7 @@ async def settle_status(db: Connection, service: Service, volume_id: str) -> Non
     """The status that its attachments give a volume with which nothing else is being done."""
     await volumes.move(db, service, volume_id, VolumeEvent.ATTACHMENTS_CHANGED)
     if not await volumes.attachments_of(db, volume_id):
-        await work.end_for(db, volume_id, "volume.unstick")
+        await job_queue.end_for(db, volume_id, "volume.unstick")
 
 
 def named(found: list[Row], attachment_id: str | None) -> Row | None:

@@ -10,8 +10,8 @@ from contextlib import suppress
 
 import sqlalchemy as sa
 
-from blockd import snapshots, volumes, work
-from blockd.making import COPY_S
+from blockd.db import job_queue, snapshots, volumes
+from blockd.operations.create_volume import COPY_S
 from blockd.service import Service
 from blockd.tables import unmanaged
 from core.api.context import RequestContext
@@ -26,7 +26,7 @@ from core.sql.rows import Row
 CHANGE_S = 600
 ENGINE = ("engine_id", "engine_snapshot_id")
 # jobs that neither read nor change contents
-ASIDE = ("volume.tidy", "volume.unpin", "volume.unstick", work.LET_GO)
+ASIDE = ("volume.tidy", "volume.unpin", "volume.unstick", job_queue.LET_GO)
 TABLES = (volumes.TABLE, unmanaged.unmanaged)
 
 
@@ -55,7 +55,7 @@ async def volume_of(db: Connection, engine_id: str, but: str = "") -> bool:
 
 async def _read(db: Connection, engine_id: str, *kinds: str) -> list[Row]:
     """What jobs of these kinds were asked that make something of a volume of the library."""
-    table = work.TABLE
+    table = job_queue.TABLE
     making = sa.select(table.c.parameters).where(table.c.kind.in_(kinds))
     asked = [row["parameters"] for row in await rows.rows(db, making)]
     return [one for one in asked if one.get("engine_id") == engine_id]
@@ -63,10 +63,10 @@ async def _read(db: Connection, engine_id: str, *kinds: str) -> list[Row]:
 
 async def worked_on(db: Connection, volume: Row) -> bool:
     """Whether a job has still to read or change what a volume holds, whatever its status says."""
-    table = work.TABLE
+    table = job_queue.TABLE
     named = sa.or_(
         table.c.subject_id == volume["id"],
-        table.c.kind.in_((work.CREATE, work.COPY, "backup.create", "backup.restore")),
+        table.c.kind.in_((job_queue.CREATE, job_queue.COPY, "backup.create", "backup.restore")),
     )
     for job in await rows.rows(db, sa.select(table).where(named, table.c.kind.not_in(ASIDE))):
         asked = job["parameters"]
@@ -87,7 +87,7 @@ async def check_free_to_leave(db: Connection, volume: Row) -> None:
 
 async def patience_s(db: Connection, engine_id: str) -> int:
     """How long a job that changes a volume of the library may take, who has to wait while bytes are copied from it."""
-    return COPY_S if await _read(db, engine_id, work.COPY) else CHANGE_S
+    return COPY_S if await _read(db, engine_id, job_queue.COPY) else CHANGE_S
 
 
 async def check_unread(service: Service, engine_id: str, pin: str = "") -> None:
@@ -98,7 +98,7 @@ async def check_unread(service: Service, engine_id: str, pin: str = "") -> None:
     held = snapshots.TABLE
     taking = (held.c.engine_id == engine_id, held.c.status == "creating")
     async with service.database.read() as db:
-        read = await _read(db, engine_id, work.CREATE, work.COPY)
+        read = await _read(db, engine_id, job_queue.CREATE, job_queue.COPY)
         if pin:
             read = [one for one in read if one.get("engine_snapshot_id") == pin]
         busy = bool(read) or (not pin and await rows.count(db, held, *taking) > 0)
@@ -146,4 +146,4 @@ async def leave(db: Connection, service: Service, before: Row, *engine_ids: str)
     """Rows that named volumes of the library are gone, in this transaction: a job removes those that nobody else names."""
     for engine_id in sorted(set(engine_ids)):
         if not (await volume_of(db, engine_id) or await pins_of(db, engine_id)):
-            await work.follow(db, service, before, "volume.tidy", engine_id)
+            await job_queue.follow(db, service, before, "volume.tidy", engine_id)

@@ -10,8 +10,8 @@ from collections.abc import Mapping
 
 import sqlalchemy as sa
 
+from blockd.contract import Limits
 from blockd.fault import absent
-from blockd.port import Limits
 from blockd.service import BACKEND, Service
 from blockd.tables import volume, volume_type
 from core.api.context import RequestContext

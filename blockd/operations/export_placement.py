@@ -14,7 +14,7 @@ from collections.abc import Sequence
 import msgspec
 import sqlalchemy as sa
 
-from blockd.port import ExportInfo, Limits
+from blockd.contract import ExportInfo, Limits
 from blockd.service import Service
 from blockd.states import AttachmentEvent
 from blockd.tables.attachment import attachment as attachment_table

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import logging
 
-from blockd import names, snapshots, volumes, work
+from blockd.access import about
+from blockd.db import job_queue, references, snapshots, volumes
 from blockd.service import Service
-from blockd.sight import about
 from blockd.states import SnapshotEvent, VolumeEvent
 from core.api.context import RequestContext
 from core.api.fault import bad_request
@@ -44,11 +44,13 @@ async def begin(
     await volumes.begin(db, service, row, VolumeEvent.FORCE_DELETE if force else event)
     for pin in pins:
         await snapshots.move(db, service, pin["id"], SnapshotEvent.FORCE_DELETE)
-    await work.end_for(db, row["id"], "volume.unstick", "volume.refuse")
+    await job_queue.end_for(db, row["id"], "volume.unstick", "volume.refuse")
     if not row["placed"]:
         await volumes.remove(db, row)
         return
-    await work.add(db, service, context, "volume.delete", row["id"], deadline_s=work.REMOVE_S)
+    await job_queue.add(
+        db, service, context, "volume.delete", row["id"], deadline_s=job_queue.REMOVE_S
+    )
 
 
 async def let_go(db: Connection, service: Service, context: RequestContext, volume_id: str) -> None:
@@ -69,7 +71,9 @@ async def let_go(db: Connection, service: Service, context: RequestContext, volu
         await begin(db, service, asked, row, cascade=own, force=own, event=VolumeEvent.GIVE_UP)
     except Refused as error:
         if await _only_busy(db, row):
-            await work.add(db, service, asked, work.LET_GO, volume_id, delay_s=ASK_AGAIN_S)
+            await job_queue.add(
+                db, service, asked, job_queue.LET_GO, volume_id, delay_s=ASK_AGAIN_S
+            )
         else:
             log.info("volume %s stays: %s", volume_id, error.message)
 
@@ -81,7 +85,7 @@ async def _only_busy(db: Connection, row: Row) -> bool:
         return False
     if await volumes.attachments_of(db, row["id"]):
         return False
-    return bool(pins) or await names.worked_on(db, row)
+    return bool(pins) or await references.worked_on(db, row)
 
 
 async def check(

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import msgspec
 
-from blockd.port import ExportInfo, ExportRow, Limits
+from blockd.contract import ExportInfo, ExportRow, Limits
 
 # operations
 OPEN = 80

@@ -6,16 +6,16 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd import messages, volume_types, volumes
+from blockd.access import allowed, named_project
 from blockd.api import attachments as attachments_api
 from blockd.api import snapshots as snapshots_api
 from blockd.api import volumes as volumes_api
+from blockd.api.listing import Listing, answer, owned, page
 from blockd.api.paths import both, links
-from blockd.api.shape import one
+from blockd.api.schemas import one
+from blockd.db import messages, volume_types, volumes
 from blockd.fault import absent
-from blockd.listing import Listing, answer, owned, page
 from blockd.service import Service
-from blockd.sight import allowed, named_project
 from blockd.times import instant
 from core.api.call import Answer, Call
 from core.api.fault import Fault

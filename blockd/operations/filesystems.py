@@ -14,7 +14,7 @@ from contextlib import suppress
 
 import msgspec
 
-from blockd.copying import COPY, PIECE_BYTES, WrittenSince, last_writer
+from blockd.operations.copy_volume import COPY, PIECE_BYTES, WrittenSince, last_writer
 from core.errors import Refused, failure_reason
 from core.runtime import command
 from volume.contract import BLOCK_BYTES, Volumes

@@ -1,11 +1,11 @@
-"""Backups in a bucket of another cloud's S3 (`blockd.port.Chunks`): containers are the first part of the keys."""
+"""Backups in a bucket of another cloud's S3 (`blockd.contract.Chunks`): containers are the first part of the keys."""
 
 from __future__ import annotations
 
 from lxml import etree
 
+from blockd.backup.swift_target import check
 from blockd.settings import BackupTarget
-from blockd.swift_chunks import check
 from core.api.client import Reply
 from core.auth.s3_signature import Account, headers_for, path_of, query_of
 from core.env import Env

@@ -10,10 +10,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from blockd import names, quotas, snapshots, volume_types, volumes
-from blockd.making import new_row
+from blockd.access import own_project
+from blockd.db import quotas, references, snapshots, volume_types, volumes
+from blockd.operations.create_volume import new_row
 from blockd.service import GIB, Service
-from blockd.sight import own_project
 from blockd.states import USABLE
 from blockd.tables import unmanaged
 from core.api.context import RequestContext
@@ -54,7 +54,7 @@ async def forget_volume(db: Connection, row: Row) -> None:
         raise bad_request("Volume cannot be unmanaged while it belongs to a group.")
     if row["migration_status"] in {"migrating", "starting"}:
         raise bad_request("Volume cannot be unmanaged while it is being migrated.")
-    await names.check_free_to_leave(db, row)
+    await references.check_free_to_leave(db, row)
     await rows.delete(db, TABLE, TABLE.c.engine_id == row["engine_id"])
     await rows.insert(
         db,
@@ -178,7 +178,7 @@ async def free_pins(db: Connection, volume: Row, info: VolumeInfo | None) -> lis
     """Positions of a volume in the library that no snapshot stands for, but for the service's own."""
     if info is None or info.id != volume["engine_id"]:
         return []
-    kept = await names.pins_of(db, volume["engine_id"])
+    kept = await references.pins_of(db, volume["engine_id"])
     return [one for one in info.snapshots if one.id not in kept and not one.id.startswith(INTERNAL)]
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from blockd import volumes, work
+from blockd.db import job_queue, volumes
 from blockd.fault import absent
 from blockd.service import Service
 from blockd.states import BackupEvent, VolumeEvent
@@ -95,7 +95,7 @@ async def begin_restore(
         await volumes.begin(db, service, target, VolumeEvent.RESTORE)
     row = await get(db, backup_id)
     await begin(db, service, row, BackupEvent.RESTORE, restore_volume_id=target["id"])
-    await work.add(
+    await job_queue.add(
         db,
         service,
         context,

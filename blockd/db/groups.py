@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from blockd import snapshots, volume_types, volumes
+from blockd.db import snapshots, volume_types, volumes
 from blockd.fault import absent
 from blockd.service import Service
 from blockd.tables import group

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from blockd.calls import DaemonExports
+from blockd.agent.rpc import DaemonExports
 from core.env import Env
 from core.errors import NotFound
 from core.installation import Installation
@@ -11,7 +11,7 @@ from core.rpc.mtls import Trust
 
 
 class DaemonNodes:
-    """`blockd.port.Nodes` of an installation."""
+    """`blockd.contract.Nodes` of an installation."""
 
     def __init__(self, env: Env, installation: Installation) -> None:
         config = installation.config()

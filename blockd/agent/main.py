@@ -1,6 +1,6 @@
 """The block daemon: serves volumes of the cloud to one machine, and over TLS to others, as NBD exports.
 
-`python -m blockd.main --data DIR`. It may die at any time: what clients had written is there again when it is back,
+`python -m blockd.agent.main --data DIR`. It may die at any time: what clients had written is there again when it is back,
 and they go on at the same sockets.
 """
 
@@ -10,8 +10,8 @@ import argparse
 import asyncio
 from pathlib import Path
 
-from blockd.calls import Calls
-from blockd.host import Host
+from blockd.agent.export_manager import Host
+from blockd.agent.rpc import Calls
 from blockd.nbd.server import NbdServer, Tls, tls_of
 from core.installation import Installation, binding_of, reach_of
 from core.observability.metrics import Metrics

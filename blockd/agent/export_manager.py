@@ -20,12 +20,12 @@ from pathlib import Path
 
 import msgspec
 
-from blockd.export import Export, secret_of
+from blockd.agent.relay import Relay
+from blockd.agent.spool import Spool, SpooledDisk, resume, spool_root
+from blockd.agent.wire import OpenCall, RelayCall
+from blockd.contract import ExportInfo, ExportRow
+from blockd.nbd.export import Export, secret_of
 from blockd.nbd.server import NbdServer
-from blockd.port import ExportInfo, ExportRow
-from blockd.relay import Relay
-from blockd.spool import Spool, SpooledDisk, resume, spool_root
-from blockd.wire import OpenCall, RelayCall
 from core.checksummed_json import with_sum, without_sum
 from core.errors import Conflict, Corrupt, NotFound, Refused, RingstackError, Unavailable
 from core.real import write_durably

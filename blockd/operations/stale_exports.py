@@ -13,7 +13,7 @@ from collections.abc import Mapping
 
 import sqlalchemy as sa
 
-from blockd import attachments
+from blockd.db import attachments
 from blockd.service import Service
 from core.errors import RingstackError
 

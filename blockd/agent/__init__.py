@@ -1,0 +1,1 @@
+"""The block daemon of a node, which exports volumes over NBD, and its client."""

@@ -1,0 +1,1 @@
+"""Volume backups and their storage targets."""

@@ -1,0 +1,1 @@
+"""Database access for volumes, snapshots, attachments and related resources."""

@@ -1,0 +1,1 @@
+"""Volume operations that span several tables or services."""
