@@ -10,7 +10,7 @@ from blockd import settings
 from blockd.backup.s3_target import S3Chunks
 from blockd.backup.swift_target import SwiftChunks
 from blockd.contract import Chunks, Nodes
-from computed.outside import Daemons
+from computed.remote import Daemons
 from core.auth.service_token import ServiceIdentity
 from core.installation import Config, Installation, near_url
 from meterd.contract import Measures

@@ -21,10 +21,13 @@ import uvloop
 import networkd.app
 import networkd.rules
 import networkd.service
-from computed import creating, flavors, hosts, making, placing, servers
 from computed.app import make_app, prepare
-from computed.port import Capacity
+from computed.contract import Capacity
+from computed.create import request as create_request
+from computed.create import transaction
+from computed.db import flavors, hosts, servers
 from computed.rules import RULES
+from computed.scheduler import select_host
 from computed.service import Service
 from computed.tables import provider as providers
 from core.auth.identity import Identity
@@ -63,13 +66,13 @@ def flavor_row(service: Service) -> Row:
 
 def server_row(service: Service, number: int, host: str, flavor: Row) -> Row:
     """A server that runs."""
-    wanted = creating.Wanted(
+    wanted = transaction.Wanted(
         {"name": f"server-{number}"},
         flavor,
         None,
         {},
         [{"device": "vda"}],
-        making.Nics([]),
+        create_request.Nics([]),
         ["default"],
         "",
         "",
@@ -78,7 +81,7 @@ def server_row(service: Service, number: int, host: str, flavor: Row) -> Row:
         1,
     )
     caller = _Caller(identity(service.env))  # type: ignore[arg-type]
-    row = creating.server_row(service, caller, wanted, name=f"server-{number}", keypair=None)  # type: ignore[arg-type]
+    row = transaction.server_row(service, caller, wanted, name=f"server-{number}", keypair=None)  # type: ignore[arg-type]
     return row | {
         "number": number,
         "launch_index": 0,
@@ -151,14 +154,16 @@ def parts_of(service: Service, row: Row, host_id: str) -> Iterator[tuple[sa.Tabl
         claim = {"consumer_id": row["id"], "provider_id": host_id, "resource_class": name}
         whole = {"id": service.new_id(), "used": used, "updated_us": now_us, **claim}
         yield providers.allocation, whole
-    nic = making.nic_row(service, "n" * 32, network_name="private", mac="fa:16:3e:00:00:01")
+    nic = create_request.nic_row(service, "n" * 32, network_name="private", mac="fa:16:3e:00:00:01")
     nic |= {
         "server_id": row["id"],
         "port_id": service.new_id(),
         "addresses": [{"addr": "10.0.0.1", "type": "fixed"}],
     }
     yield servers.NICS, nic
-    disk = making.disk_row(service, "image", "i" * 32, device="vda", hidden=True, boot_index=0)
+    disk = create_request.disk_row(
+        service, "image", "i" * 32, device="vda", hidden=True, boot_index=0
+    )
     yield servers.DISKS, disk | {"server_id": row["id"]}
 
 
@@ -170,8 +175,8 @@ async def schedules(service: Service) -> list[float]:
         async with service.database.write() as db:
             await insert(db, servers.TABLE, row)
             start = time.perf_counter()
-            ask = await placing.ask_of(db, row)
-            verdict = await placing.place(db, service, row, ask)
+            ask = await select_host.ask_of(db, row)
+            verdict = await select_host.place(db, service, row, ask)
             found.append((time.perf_counter() - start) * 1e3)
             assert verdict.host is not None
             await update(db, servers.TABLE, row["id"], {"host": verdict.host.name})

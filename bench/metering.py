@@ -28,9 +28,9 @@ from bench.figure import GET, KIB, PUT, Case
 from bench.quantile import percentiles_ms
 from bench.target import S3, Target, own_cloud, targets_of
 from bench.work import SmallWork
-from computed import servers
 from computed.agent.meters import open_meters
 from computed.agent.readings import DISK_METERS, INTERFACE_METERS, MEMORY_METERS, Statistics
+from computed.db import servers
 from computed.rules import RULES
 from computed.service import Service
 from core.auth.policy import Policy

@@ -19,7 +19,7 @@ import click
 
 from cli.openstack import Body, OpenStack, until
 from cli.seed import IMAGE, PRIVATE, PUBLIC
-from computed.daemons import HostDaemons
+from computed.hostsync.agent_client import HostDaemons
 from core.errors import NotFound, Refused, Unavailable, failure_reason
 from core.installation import Installation
 from core.real import RealEnv

@@ -10,7 +10,7 @@ import click
 from cli.options import data_option
 from cli.rebalance import ask_cluster
 from computed.agent.outbox import METERS, last_taken
-from computed.agent.place import DIRECTORY
+from computed.agent.paths import DIRECTORY
 from core.errors import Conflict, NotFound, Refused
 from core.installation import Installation
 from core.real import RealEnv

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 from computed.api.discovery import Discovery
+from computed.api.resources import RESOURCES
 from computed.fault import refusal
 from computed.migrations import SCHEMA
-from computed.resources import RESOURCES
 from computed.service import Service
 from computed.version import MICROVERSIONS
 from computed.worker import worker_of

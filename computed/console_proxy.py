@@ -17,8 +17,8 @@ from urllib.parse import parse_qs, urlsplit
 
 import msgspec
 
-from computed import consoles
-from computed.outside import ConsoleLine
+from computed.db import consoles
+from computed.remote import ConsoleLine
 from computed.service import Service
 from core.auth.identity import Identity
 from core.errors import NotFound, Refused, RingstackError

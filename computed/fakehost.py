@@ -14,12 +14,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from computed.agent.api import LinkedApi
-from computed.agent.asked import Asked, listen
+from computed.agent.api_client import LinkedApi
+from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.loop import Agent, Orders
 from computed.agent.meters import measure_for_ever, open_meters
-from computed.fake import FakeHypervisor
-from computed.port import Capacity
+from computed.agent.rpc import Asked, listen
+from computed.contract import Capacity
 from core.errors import NotFound, Refused, RingstackError
 from core.installation import Installation, host_of
 from core.real import RealEnv, make_directory

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 
 from authd.credential.vault import Vault
 from blockd.volume_api import VolumeAPI
-from computed.outside import Daemons
+from computed.remote import Daemons
 from core.api.app import uuid_text
 from core.api.context import RequestContext
 from core.api.in_process_client import LocalApps

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from computed import port
+from computed import contract
 from core.api.fault import Fault, conflict
 
 ACTIVE, BUILDING, PAUSED, SUSPENDED, STOPPED = (
@@ -110,12 +110,12 @@ STATUSES: dict[str, dict[str, str]] = {
     DELETED: {"": "DELETED"},
 }
 POWER_NUMBERS = {
-    port.ABSENT: 0,
-    port.RUNNING: 1,
-    port.PAUSED: 3,
-    port.STOPPED: 4,
-    port.CRASHED: 6,
-    port.SUSPENDED: 4,
+    contract.ABSENT: 0,
+    contract.RUNNING: 1,
+    contract.PAUSED: 3,
+    contract.STOPPED: 4,
+    contract.CRASHED: 6,
+    contract.SUSPENDED: 4,
 }
 
 

@@ -7,9 +7,9 @@ from functools import partial
 
 import sqlalchemy as sa
 
-from computed import servers
-from computed.jobs.parts import ports_of, shown_addresses
-from computed.servers import DISKS, Doing, tell_host
+from computed.db import servers
+from computed.db.servers import DISKS, Doing, tell_host
+from computed.jobs.devices import ports_of, shown_addresses
 from computed.service import Service
 from core.api.fault import conflict
 from core.sql import rows

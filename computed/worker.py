@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from computed import servers
-from computed.jobs.table import HANDLERS
+from computed.db import servers
+from computed.jobs.registry import HANDLERS
+from computed.purge import forget
 from computed.service import Service
-from computed.tidying import forget
 from core.jobs.worker import Worker
 
 SIDE_BY_SIDE = 128  # half of it for one project; most of it waits for hosts

@@ -10,9 +10,9 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from computed.agent.api import LinkedApi
+from computed.agent.api_client import LinkedApi
 from computed.agent.loop import Agent, Orders
-from computed.port import HostReport, Observed
+from computed.contract import HostReport, Observed
 from core.api.client import Reply
 from core.errors import Unavailable
 from core.sql.database import Database

@@ -23,8 +23,8 @@ from apid.plane import compose
 from apid.remote import Remote
 from apid.storage import account_in
 from authd.authentication import door
-from computed import hosts
-from computed.port import Capacity
+from computed.contract import Capacity
+from computed.db import hosts
 from core.http.server import Request, Response
 from core.installation import Config, Installation, Secrets
 from core.observability.metrics import Metrics

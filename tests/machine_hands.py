@@ -9,9 +9,9 @@ from __future__ import annotations
 import logging
 from collections.abc import Callable
 
-from computed import reconcile
-from computed.port import HostWanted, Hypervisor, Observed
-from computed.reconcile import Step, steps
+from computed.agent import reconcile
+from computed.agent.reconcile import Step, steps
+from computed.contract import HostWanted, Hypervisor, Observed
 from core.errors import NotFound, RingstackError
 
 log = logging.getLogger("ringstack.computed.host")

@@ -18,8 +18,10 @@ import imaged.job_queue
 from blockd.db import attachments, backups, snapshots, volumes
 from blockd.service import Service as BlockService
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
-from computed import claims, hosts, placing, servers, told
-from computed.jobs.parts import binding_of
+from computed.db import claims, hosts, servers
+from computed.hostsync import sent_state
+from computed.jobs.devices import binding_of
+from computed.scheduler import select_host
 from computed.service import Service as ComputeService
 from computed.subscriptions import ports_changed
 from core.api.context import RequestContext
@@ -238,7 +240,7 @@ async def remove_machine(services: Services, about: Row) -> None:
         if row is not None and not row["deleted_us"]:
             raise Conflict("Used", f"there is a server {about['id']}")
         order = {"id": compute.new_id(), "host": about["host"], "server_id": about["id"]}
-        await rows.insert(db, told.TABLE, {**order, "devices": []})
+        await rows.insert(db, sent_state.TABLE, {**order, "devices": []})
         servers.tell_host(db, compute, about["host"])
 
 
@@ -248,7 +250,7 @@ async def claim_room(services: Services, about: Row) -> None:
         server = await servers.get(db, about["id"])
         host = await hosts.named(db, server["host"] or "")
         if host is not None and not await claims.of(db, server["id"]):
-            needed = (await placing.ask_of(db, server)).resources
+            needed = (await select_host.ask_of(db, server)).resources
             owner = {
                 "kind": "INSTANCE",
                 **{name: server[name] for name in ("project_id", "user_id")},

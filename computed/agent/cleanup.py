@@ -14,8 +14,8 @@ from pathlib import Path
 from computed.agent.domain_xml import Surroundings
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
-from computed.agent.place import Place
-from computed.port import PAUSED, RUNNING, Capacity, Hypervisor
+from computed.agent.paths import Place
+from computed.contract import PAUSED, RUNNING, Capacity, Hypervisor
 from core.errors import RingstackError
 from core.installation import Installation
 from core.observability import log as logs

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 from lxml import etree
 
-from computed.port import Disk, Domain, Interface
+from computed.contract import Disk, Domain, Interface
 from core.errors import Corrupt
 
 ALIAS = "ua-"

@@ -14,7 +14,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from computed.port import Hypervisor
+from computed.contract import Hypervisor
 from core.errors import NotFound, RingstackError, Unavailable
 from core.real import write_durably
 

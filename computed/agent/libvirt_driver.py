@@ -1,4 +1,4 @@
-"""`computed.port.Hypervisor` by libvirt: one private libvirtd of this cloud, and only its machines.
+"""`computed.contract.Hypervisor` by libvirt: one private libvirtd of this cloud, and only its machines.
 
 Calls of libvirt block, so they run in threads; each verb looks at what is there and does only what is missing, so it may be
 repeated after anything. What a machine has plugged in is read from the machine (see `domain_xml`).
@@ -22,7 +22,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
-from computed.agent import binding, growth
+from computed.agent import disk_resize, libvirt_loader
 from computed.agent.config_drive import write_config_drive
 from computed.agent.domain_xml import (
     UEFI,
@@ -43,7 +43,7 @@ from computed.agent.domain_xml import (
     with_disk,
 )
 from computed.agent.libvirtd import old_logs
-from computed.port import (
+from computed.contract import (
     CRASHED,
     FREEZE_TIMEOUT_S,
     PAUSED,
@@ -84,7 +84,7 @@ class LibvirtHypervisor:
         self._lasting = ThreadPoolExecutor(LASTING, "lasting")
         self._looking = ThreadPoolExecutor(1, "look")
         self._measuring = ThreadPoolExecutor(1, "measure")
-        self._libvirt: ModuleType = binding.load()
+        self._libvirt: ModuleType = libvirt_loader.load()
         self._libvirt.registerErrorHandler(
             lambda _context, _error: None, None
         )  # they are raised as well
@@ -395,7 +395,9 @@ class LibvirtHypervisor:
         def work() -> None:
             domain = self._domain(server_id)
             if domain.isActive():
-                growth.tell(lambda command: binding.monitor_command(domain, command), disk)
+                disk_resize.tell(
+                    lambda command: libvirt_loader.monitor_command(domain, command), disk
+                )
 
         await self._run(work)
 

@@ -16,17 +16,9 @@ from typing import Protocol
 
 import msgspec
 
-from computed import reconcile
-from computed.agent.memory import Memory
-from computed.port import (
-    ABSENT,
-    CRASHED,
-    STOPPED,
-    HostReport,
-    HostWanted,
-    Hypervisor,
-    Observed,
-)
+from computed.agent import reconcile
+from computed.agent.nvram import Memory
+from computed.contract import ABSENT, CRASHED, STOPPED, HostReport, HostWanted, Hypervisor, Observed
 from core.errors import RingstackError, Unavailable, describe
 from core.real import write_durably
 

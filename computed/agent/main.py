@@ -13,18 +13,18 @@ from functools import partial
 from pathlib import Path
 
 from computed.agent import acceleration
-from computed.agent.api import LinkedApi
-from computed.agent.asked import Asked, listen
+from computed.agent.api_client import LinkedApi
 from computed.agent.domain_xml import Surroundings
 from computed.agent.freezer import Freezer
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
 from computed.agent.loop import Agent, Orders
-from computed.agent.memory import Memory
 from computed.agent.meters import measure_for_ever, open_meters
+from computed.agent.nvram import Memory
 from computed.agent.outbox import METERS
-from computed.agent.place import Place
-from computed.port import Capacity
+from computed.agent.paths import Place
+from computed.agent.rpc import Asked, listen
+from computed.contract import Capacity
 from core.installation import Installation
 from core.observability.metrics import Metrics
 from core.real import RealEnv, make_directory

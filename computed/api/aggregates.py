@@ -6,13 +6,14 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed import hosts, listing, quotas, servers
-from computed.api.backends import found_or_404
+from computed.access import allow_own, is_admin, own_project
+from computed.api import listing
 from computed.api.paths import both
-from computed.api.shape import aggregate_metadata, edged_name, one, whole
+from computed.api.schemas import aggregate_metadata, edged_name, one, whole
+from computed.api.services_hypervisors import found_or_404
+from computed.db import hosts, quotas, servers
 from computed.fault import not_built
 from computed.service import Service
-from computed.sight import allow_own, is_admin, own_project
 from computed.tables import host as tables
 from computed.times import precise
 from core.api.action import Action, Actions

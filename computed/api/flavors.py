@@ -8,11 +8,12 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed import flavors, listing
+from computed.access import is_admin
+from computed.api import listing
 from computed.api.paths import both, links
-from computed.api.shape import INT_MAX, edged_name, flag, one, truth, whole
+from computed.api.schemas import INT_MAX, edged_name, flag, one, truth, whole
+from computed.db import flavors
 from computed.service import Service
-from computed.sight import is_admin
 from core.api.action import Action, Actions
 from core.api.call import Call
 from core.api.fault import Fault, bad_request, conflict

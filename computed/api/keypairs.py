@@ -8,10 +8,12 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed import hosts, keys, listing, quotas
+from computed.api import listing
 from computed.api.paths import both
-from computed.api.shape import name as name_shape
-from computed.api.shape import one
+from computed.api.schemas import name as name_shape
+from computed.api.schemas import one
+from computed.db import hosts, quotas
+from computed.guest import keypairs
 from computed.service import Service
 from computed.tables import flavor as tables
 from computed.times import precise
@@ -114,7 +116,7 @@ class Keypairs:
         if public is None:
             pair = await self._service.env.offload(self._maker(kind, user_id))
             public, private = pair.public, pair.private
-        read = keys.fingerprint_of if kind == SSH else keys.fingerprint_of_certificate
+        read = keypairs.fingerprint_of if kind == SSH else keypairs.fingerprint_of_certificate
         fingerprint = read(public)
         async with self._database.write() as db:
             limits = await quotas.limits_of(db, call.identity.project_id)
@@ -139,11 +141,11 @@ class Keypairs:
             body["private_key"] = private
         return Answer({"keypair": body}, 201 if call.microversion >= (2, 2) else 200)
 
-    def _maker(self, kind: str, user_id: str) -> Callable[[], keys.Pair]:
+    def _maker(self, kind: str, user_id: str) -> Callable[[], keypairs.Pair]:
         if kind == SSH:
-            return keys.generate
+            return keypairs.generate
         now = datetime.fromtimestamp(self._service.now_us() // 1_000_000, UTC)
-        return lambda: keys.generate_certificate(user_id, now)
+        return lambda: keypairs.generate_certificate(user_id, now)
 
     def _check(self, call: Call, given: Row) -> None:
         version = call.microversion

@@ -9,13 +9,14 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from computed import listing, servers
+from computed.access import allowed, own_project
+from computed.api import listing
 from computed.api.paths import both, links
-from computed.api.shape import metadata, one
+from computed.api.schemas import metadata, one
+from computed.db import servers
 from computed.fault import said
-from computed.jobs.parts import ports_of
+from computed.jobs.devices import ports_of
 from computed.service import Service
-from computed.sight import allowed, own_project
 from core.api.body import decoded
 from core.api.call import Call
 from core.api.fault import Fault, bad_request

@@ -5,21 +5,25 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import quote
 
-from computed import consoles, creating, drive_secrets, guest, making, quotas, servers, states
-from computed.api import server_shape
-from computed.api.moves import Moves
+from computed import states
+from computed.access import about, allowed
+from computed.api import server_schemas
+from computed.api.move_actions import Moves
 from computed.api.paths import both
+from computed.api.schemas import any_address, empty, name, whole
+from computed.api.schemas import metadata as metadata_shape
 from computed.api.server_view import view
 from computed.api.servers import begin_delete, plain
-from computed.api.shape import any_address, empty, name, whole
-from computed.api.shape import metadata as metadata_shape
+from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
+from computed.create import request as create_request
+from computed.create import transaction
+from computed.db import consoles, quotas, servers
+from computed.db.servers import Doing
 from computed.fault import not_built, said
-from computed.jobs import change, images, move, power, quiesce
-from computed.jobs.parts import ports_of, rename_ports
-from computed.port import PAUSED, RUNNING, STOPPED, SUSPENDED
-from computed.servers import Doing
+from computed.guest import drive_secrets, image_properties
+from computed.jobs import images, move, power, quiesce, rescue_rebuild
+from computed.jobs.devices import ports_of, rename_ports
 from computed.service import Service
-from computed.sight import about, allowed
 from core.api.action import Action, Actions
 from core.api.call import Answer, Call
 from core.api.fault import Fault, bad_request, conflict
@@ -200,7 +204,7 @@ class ServerActions:
         given = call.body["rescue"] or {}
         async with self._database.write() as db:
             row = await self._rescue(db, call, given)
-            password = given.get("adminPass") or making.password(self._service)
+            password = given.get("adminPass") or create_request.password(self._service)
             await drive_secrets.store(db, self._service, row, rescue_pass=password)
         self._service.wake()
         return {"adminPass": password}
@@ -215,17 +219,17 @@ class ServerActions:
             raise bad_request("Cannot rescue a volume-backed instance")
         if not reference:
             raise bad_request("A volume-backed server is rescued with an image that is named.")
-        image = await making.disk_image_of(db, self._service, call, reference)
+        image = await create_request.disk_image_of(db, self._service, call, reference)
         room_gb = max(
             [row["flavor"]["disk_gb"], *(one["size_gb"] for one in disks if not one["boot_index"])]
         )
-        disk = making.root_of(self._service, image, {"disk_gb": 0}, room_gb)
-        making.check_buses(row["image"].get("properties", {}), [*disks, disk])
+        disk = create_request.root_of(self._service, image, {"disk_gb": 0}, room_gb)
+        create_request.check_buses(row["image"].get("properties", {}), [*disks, disk])
         taken = {one["device"] for one in disks}
         disk |= {
             "source": "rescue",
             "boot_index": -1,
-            "device": making.free_device(taken, disk["bus"]),
+            "device": create_request.free_device(taken, disk["bus"]),
             "server_id": row["id"],
             "position": len(disks),
         }
@@ -246,30 +250,30 @@ class ServerActions:
     async def rebuild(self, call: Call) -> Answer:
         """A fresh disk from an image."""
         given = call.body["rebuild"]
-        versions = server_shape.REBUILD_VERSIONS
-        known, version = server_shape.REBUILT, call.microversion
-        server_shape.fit(given, known, version, versions=versions, required=("imageRef",))
+        versions = server_schemas.REBUILD_VERSIONS
+        known, version = server_schemas.REBUILT, call.microversion
+        server_schemas.fit(given, known, version, versions=versions, required=("imageRef",))
         async with self._database.write() as db:
             row = await self._row(db, call)
             servers.check(row, "rebuild")
             servers.check_placed(row)
-            image = await making.disk_image_of(db, self._service, call, given["imageRef"])
+            image = await create_request.disk_image_of(db, self._service, call, given["imageRef"])
             own = bool(
                 row["image_id"]
             )  # its disk is its own; otherwise it is a volume of the user's
-            making.check_size(image, row["flavor"], local=own)
+            create_request.check_size(image, row["flavor"], local=own)
             again = own or await self._reimaged(db, call, row, image.id)
             room_gb = 0 if own else image.min_disk  # a user's volume is as large as he likes
-            fresh = making.root_of(self._service, image, row["flavor"], room_gb)
+            fresh = create_request.root_of(self._service, image, row["flavor"], room_gb)
             held = await servers.disks_of(db, row["id"])
             others = [one for one in held if one["boot_index"] != 0]
-            making.check_buses(image.properties, [*others, fresh] if own else held)
+            create_request.check_buses(image.properties, [*others, fresh] if own else held)
             taken = {one["device"] for one in others}
-            device = making.free_device(taken, fresh["bus"])
+            device = create_request.free_device(taken, fresh["bus"])
             fresh |= {"server_id": row["id"], "boot_index": -1, "device": device}
-            await creating.check_items(db, row["project_id"], given)
+            await transaction.check_items(db, row["project_id"], given)
             columns = await self._rebuilt(db, call, row, given)
-            columns["progress"], frozen = 0, making.frozen_image(image)
+            columns["progress"], frozen = 0, create_request.frozen_image(image)
             # a volume's machine is made for the image once the volume has it
             asked: Row = {"image_id": image.id if again else "", "image": frozen}
             if own:
@@ -282,7 +286,7 @@ class ServerActions:
             doing = Doing("rebuild", work, "rebuilding")
             await servers.begin(db, self._service, call, row, doing, columns, **asked)
             await rename_ports(db, self._service, row, columns.get("hostname"))
-            password = given.get("adminPass") or making.password(self._service)
+            password = given.get("adminPass") or create_request.password(self._service)
             await drive_secrets.store(db, self._service, row, admin_pass=password)
             row = await servers.get(db, row["id"])
             shown = await view(db, self._service, call, row)
@@ -330,7 +334,7 @@ class ServerActions:
             if key in given:
                 columns[column] = given[key]
         if "key_name" in given:
-            pair = await creating.keypair_of(db, call, given["key_name"])
+            pair = await transaction.keypair_of(db, call, given["key_name"])
             columns["key_name"] = pair["name"] if pair else None
             columns["key_data"] = pair["public_key"] if pair else None
         if "personality" in given:
@@ -358,7 +362,7 @@ class ServerActions:
                 work = "server.volumes_image"
                 named, asked["snapshot_ids"] = await self._snapshots(db, call, row, given["name"])
                 metadata = {**metadata, **named}
-            image_id = await making.queued_image(
+            image_id = await create_request.queued_image(
                 db, self._service, call, row, given["name"], metadata
             )
             doing = Doing("createImage", work, "image_snapshot", IMAGE_S)
@@ -390,7 +394,7 @@ class ServerActions:
             if not row["image_id"]:
                 raise bad_request("Backup is not supported for volume-backed instances.")
             quiesce.check_possible(row)
-            image_id = await making.queued_image(
+            image_id = await create_request.queued_image(
                 db, self._service, call, row, given["name"], notes, kind="backup"
             )
             doing = Doing("createBackup", "server.image", "image_backup", IMAGE_S)
@@ -476,7 +480,7 @@ class ServerActions:
         state = call.body["os-resetState"]["state"]
         async with self._database.write() as db:
             row = await self._row(db, call, locked=True)
-            columns = await change.image_of_disk(db, row)
+            columns = await rescue_rebuild.image_of_disk(db, row)
             await images.end_jobs(db, self._service, row["id"], "server.")
             if not servers.is_built(row) and row["task_state"] != "deleting":
                 await servers.add_job(db, self._service, call, "server.scrub", row["id"])
@@ -497,7 +501,7 @@ class ServerActions:
         if row["host"] and row["hints"].get("shelved_image"):
             await self._service.images.delete(db, row["hints"]["shelved_image"])
         for disk in await servers.disks_of(db, row["id"]):
-            if change.is_left_over(disk, row):
+            if rescue_rebuild.is_left_over(disk, row):
                 asked = {"disk_id": disk["id"]}
                 await servers.add_job(db, self._service, call, "disk.drop", row["id"], **asked)
 
@@ -557,11 +561,11 @@ class ServerActions:
             row = await self._row(db, call)
         servers.check_placed(row)
         servers.check(row, "changePassword")
-        if not guest.has_agent(row):
+        if not image_properties.has_agent(row):
             raise conflict("QEMU guest agent is not enabled")
         given = call.body["changePassword"]["adminPass"]
         try:
-            user = guest.administrator(row)
+            user = image_properties.administrator(row)
             await self._service.daemons.set_password(row["host"], row["id"], user, given)
         except RingstackError as error:
             raise conflict(

@@ -7,8 +7,9 @@ from collections import defaultdict
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from computed import hosts, servers, states
+from computed import states
 from computed.api.paths import bookmark, links
+from computed.db import hosts, servers
 from computed.service import Service
 from computed.times import instant, precise
 from core.api.call import Call

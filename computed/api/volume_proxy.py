@@ -6,12 +6,12 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from computed import listing
+from computed.access import own_project
+from computed.api import listing
 from computed.api.paths import both
-from computed.api.shape import one, whole
+from computed.api.schemas import one, whole
 from computed.fault import said
 from computed.service import Service
-from computed.sight import own_project
 from core.api.call import Call
 from core.api.fault import Fault, bad_request
 from core.api.route import Route

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from computed import claims, servers, states
-from computed.jobs import parts
+from computed import states
+from computed.contract import RUNNING, STOPPED
+from computed.db import claims, servers
+from computed.jobs import devices
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of, is_on
-from computed.port import RUNNING, STOPPED
 from computed.service import Service
 from computed.tables import host as tables
 from core.sql import rows
@@ -27,7 +28,7 @@ async def build(service: Service, work: Row) -> Finish:
                 db, service, row["id"], present=True, task_state="spawning", **wish
             )
 
-        await parts.make_disks(job, row["host"], start)
+        await devices.make_disks(job, row["host"], start)
         row = await job.server()
     number = row["order_number"]
     await job.until(lambda one: is_on(one, number))
@@ -36,7 +37,7 @@ async def build(service: Service, work: Row) -> Finish:
         now_us = service.now_us()
         columns: Row = {"launched_us": now_us, "terminated_us": None, "progress": 100}
         if await ended(job, db, states.ACTIVE, **columns):
-            await parts.complete(db, service, job.server_id)
+            await devices.complete(db, service, job.server_id)
 
     return finish
 
@@ -47,7 +48,7 @@ async def claim_late(job: ServerJob) -> None:
     bound = all(one["asked"].get("bound") == host for one in nics)
     if not bound or any(one["attachment_id"] is None for one in disks):
         async with job.writing() as db:
-            await parts.claim(db, job.service, await servers.get(db, job.server_id))
+            await devices.claim(db, job.service, await servers.get(db, job.server_id))
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
@@ -76,12 +77,12 @@ async def scrub(service: Service, work: Row) -> Finish:
     row = await job.server()
     if not servers.is_built(row):
         await job.until_gone()
-        await parts.close_disks(job)
+        await devices.close_disks(job)
 
     async def finish(db: Connection) -> None:
         now = await rows.by_id(db, servers.TABLE, job.server_id)
         if now is not None and not servers.is_built(now):
-            await parts.give_back(db, service, now, at_end=False)
+            await devices.give_back(db, service, now, at_end=False)
             await claims.release(db, service, job.server_id)
             await servers.change(db, service, job.server_id, host=None)
 
@@ -92,7 +93,7 @@ async def delete(service: Service, work: Row) -> Finish:
     """Remove a server and all that it had of others."""
     job = ServerJob(service, work)
     row = await job.until_gone()
-    await parts.close_disks(job)
+    await devices.close_disks(job)
 
     async def finish(db: Connection) -> None:
         await end(db, service, row, job.asked.get("action_id", ""))
@@ -103,7 +104,7 @@ async def delete(service: Service, work: Row) -> Finish:
 async def end(db: Connection, service: Service, row: Row, action_id: str) -> None:
     """A server that no host has any more is deleted, and all that it had of others given back."""
     now_us = service.now_us()
-    await parts.give_back(db, service, row, at_end=True)
+    await devices.give_back(db, service, row, at_end=True)
     if row["hints"].get("shelved_image"):
         await service.images.delete(db, row["hints"]["shelved_image"])
     await rows.delete(db, servers.FIRMWARE, servers.FIRMWARE.c.id == row["id"])

@@ -8,8 +8,8 @@ from typing import Any
 import msgspec
 import sqlalchemy as sa
 
-from computed import servers
-from computed.jobs import parts, quiesce
+from computed.db import servers
+from computed.jobs import devices, quiesce
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended
 from computed.service import Service
 from core.api.context import RequestContext
@@ -27,7 +27,7 @@ async def image_of(job: ServerJob, image_id: str) -> None:
     root = next((disk for disk in await job.disks() if disk["boot_index"] == 0), None)
     if root is None or root["volume_id"] is None:
         raise Refused("NoDisk", "the server has no disk to make an image of")
-    owner = parts.owner_of(service, await job.server(), root)
+    owner = devices.owner_of(service, await job.server(), root)
 
     async def take() -> None:
         if "snapshot_id" not in job.asked:
@@ -129,7 +129,7 @@ async def of_volumes(
     """
     mapping, snapshot_ids = [], []
     for disk in await servers.disks_of(db, row["id"]):
-        if disk["hidden"] or disk["volume_id"] is None or disk["source"] in parts.PASSING:
+        if disk["hidden"] or disk["volume_id"] is None or disk["source"] in devices.PASSING:
             continue
         title = f"snapshot for {name[:200]}"
         snapshot = await service.volumes.snapshot_create(
@@ -213,7 +213,7 @@ async def end_jobs(db: Connection, service: Service, server_id: str, kinds: str 
         elif work["kind"] == "server.shelve" and work["parameters"].get("image_id"):
             await drop(db, service, work["parameters"], done=True)
         elif work["kind"] == "server.reimage":
-            await parts.follow_volume(db, service, server_id, work["parameters"])
+            await devices.follow_volume(db, service, server_id, work["parameters"])
     ending = table.c.kind.startswith(kinds), table.c.kind != "server.delete"
     await rows.delete(db, table, table.c.subject_id == server_id, *ending)
 

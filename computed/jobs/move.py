@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from computed import claims, servers, states
-from computed.jobs import parts
+from computed import states
+from computed.contract import RUNNING, STOPPED
+from computed.db import claims, servers
+from computed.jobs import devices
 from computed.jobs.images import drop, image_of
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of
-from computed.port import RUNNING, STOPPED
 from computed.service import Service
 from computed.tables import host as tables
 from core.sql import rows
@@ -21,20 +22,20 @@ async def settle(job: ServerJob, host: str) -> None:
     """Disks and ports to a host, and the machine there; it has left the one before. Whatever starts a server in error does this first."""
     for disk in await job.disks():
         if disk["connection"] and disk["connection"].get("at") != host:
-            await parts.disconnect_disk(job, disk)
+            await devices.disconnect_disk(job, disk)
 
     async def arrive(db: Connection) -> None:
-        await parts.bind_nics(db, job.service, await servers.get(db, job.server_id))
+        await devices.bind_nics(db, job.service, await servers.get(db, job.server_id))
         await servers.change(db, job.service, job.server_id, present=True)
 
-    await parts.make_disks(job, host, arrive)
+    await devices.make_disks(job, host, arrive)
 
 
 async def bring(job: ServerJob, host: str, *, power_on: bool) -> None:
     """The same, until the machine is on or off there."""
     await settle(job, host)
     await (job.on() if power_on else job.off())
-    await parts.complete_disks(job)
+    await devices.complete_disks(job)
 
 
 async def resize(service: Service, work: Row) -> Finish:
@@ -45,7 +46,7 @@ async def resize(service: Service, work: Row) -> Finish:
     if row["flavor"] != asked["flavor"] or row["host"] != asked["host"]:
         await job.change(task_state="resize_migrating")
         await job.off()
-        await parts.fit_disks(job, asked["flavor"])
+        await devices.fit_disks(job, asked["flavor"])
         if row["host"] != asked["host"]:
             await job.change(present=False)
             await job.until_gone()
@@ -197,12 +198,12 @@ async def shelve(service: Service, work: Row) -> Finish:
         await job.change(task_state="shelving_offloading", present=False)
     await job.until_gone()
     for disk in await job.disks():
-        await parts.hold_disk(job, disk)
+        await devices.hold_disk(job, disk)
     async with job.writing() as db:
         nowhere = {**await servers.get(db, job.server_id), "host": None}
         for nic in await servers.nics_of(db, job.server_id):
             if nic["port_id"]:
-                await parts.claim_nic(db, service, nowhere, nic)
+                await devices.claim_nic(db, service, nowhere, nic)
 
     async def finish(db: Connection) -> None:
         await claims.release(db, service, job.server_id)

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from computed import servers, states
-from computed.jobs import parts
+from computed import states
+from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
+from computed.db import servers
+from computed.jobs import devices
 from computed.jobs.move import bring
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended, fault_of, is_off, is_on
-from computed.port import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.service import Service
 from core.sql import rows
 from core.sql.database import Connection
@@ -57,7 +58,7 @@ async def is_whole(job: ServerJob, row: Row) -> bool:
     for one in disks:
         if one["attachment_id"] in lost:
             # still told to the host, which would start the machine without it
-            await job.change_disk(one["id"], connection={**one["connection"], parts.LOST: True})
+            await job.change_disk(one["id"], connection={**one["connection"], devices.LOST: True})
     return bool(row["present"] and len(served) == len(disks) and not lost)
 
 

@@ -9,7 +9,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Awaitable, Callable
 
-from computed import guest, states
+from computed import states
+from computed.guest import image_properties
 from computed.jobs.server_job import ServerJob
 from core.api.fault import bad_request
 from core.errors import Refused, RingstackError
@@ -20,13 +21,17 @@ log = logging.getLogger("ringstack.compute")
 
 def applies_to(server: Row) -> bool:
     """Return True if the server is running and its image declares a guest agent."""
-    return server["vm_state"] == states.ACTIVE and guest.has_agent(server)
+    return server["vm_state"] == states.ACTIVE and image_properties.has_agent(server)
 
 
 def check_possible(server: Row) -> None:
     """Raise Fault 400 if a running server requires quiescing but has no guest agent channel."""
     running = server["vm_state"] == states.ACTIVE
-    if running and guest.requires_quiesce(server) and not guest.has_agent(server):
+    if (
+        running
+        and image_properties.requires_quiesce(server)
+        and not image_properties.has_agent(server)
+    ):
         raise bad_request(
             f"Cannot quiesce instance {server['id']}: its image sets os_require_quiesce, but the"
             " QEMU guest agent is not enabled (hw_qemu_guest_agent). Stop the server first."
@@ -72,7 +77,7 @@ async def _thaw(job: ServerJob, host: str, lease_id: str) -> str:
 
 
 def _not_quiesced(server: Row, reason: str) -> None:
-    if guest.requires_quiesce(server):
+    if image_properties.requires_quiesce(server):
         message = f"could not quiesce the guest, which os_require_quiesce demands: {reason}"
         raise Refused("NotQuiesced", message)
     log.warning("the snapshot of server %s is only crash-consistent: %s", server["id"], reason)

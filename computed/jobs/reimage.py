@@ -7,10 +7,11 @@ from __future__ import annotations
 
 from functools import partial
 
-from computed import servers, states
-from computed.jobs import parts
-from computed.jobs.change import lacks_disk, on_power_failure
+from computed import states
+from computed.db import servers
+from computed.jobs import devices
 from computed.jobs.move import bring
+from computed.jobs.rescue_rebuild import lacks_disk, on_power_failure
 from computed.jobs.server_job import Finish, JobHandler, ServerJob, ended
 from computed.service import Service
 from core.errors import Refused
@@ -29,7 +30,7 @@ async def rebuild(service: Service, work: Row) -> Finish:
         await job.change(task_state="rebuild_block_device_mapping")
         await _begin_again(job, job.asked["image_id"])
         async with job.writing() as db:
-            await parts.follow_volume(db, service, job.server_id, job.asked)
+            await devices.follow_volume(db, service, job.server_id, job.asked)
             spawning = {"task_state": "rebuild_spawning", "progress": IMAGED}
             await servers.change(db, service, job.server_id, **spawning)
     await bring(job, row["host"], power_on=job.asked["was"] != states.STOPPED)
@@ -52,21 +53,21 @@ async def _begin_again(job: ServerJob, image_id: str) -> None:
     if "contents_id" not in job.asked:
         await job.change_disk(disk["id"], connection=None)
         await job.until(partial(lacks_disk, disk["attachment_id"]))
-        await parts.disconnect_disk(job, disk)
+        await devices.disconnect_disk(job, disk)
         async with job.writing() as db:
             row = await servers.get(db, job.server_id)
             for held in await servers.disks_of(db, job.server_id):
-                await parts.claim_disk(db, job.service, row, held)
+                await devices.claim_disk(db, job.service, row, held)
             own = job.service.context()
             promised = await job.service.volumes.reimage(db, own, disk["volume_id"], image_id)
             await job.remember(db, contents_id=promised)
-    if (await parts.volume_made(job, disk["volume_id"])).contents_id != job.asked["contents_id"]:
+    if (await devices.volume_made(job, disk["volume_id"])).contents_id != job.asked["contents_id"]:
         raise Refused("NotImaged", f"volume {disk['volume_id']} could not be given the image")
 
 
 async def on_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """In error, with what its volume holds now."""
-    await parts.follow_volume(db, service, work["subject_id"], work["parameters"])
+    await devices.follow_volume(db, service, work["subject_id"], work["parameters"])
     await on_power_failure(service, db, work, reason)
 
 

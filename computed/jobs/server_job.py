@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 from typing import Any, TypeAlias
 
-from computed import hosts, servers
+from computed.db import hosts, servers
 from computed.service import Service
 from core.errors import Refused, Unavailable
 from core.jobs import worker

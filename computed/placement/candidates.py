@@ -10,7 +10,7 @@ import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from computed.schedule import Stock
+from computed.scheduler.filters import Stock
 
 COMBINATIONS_MAX = 1000
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed import claims
-from computed.api.shape import uuid
+from computed.api.schemas import uuid
+from computed.db import claims
 from computed.placement.candidates import Candidate, Group, Offer, candidates
 from computed.placement.fault import concurrent
 from computed.placement.query import AMOUNT_MAX, groups_of, offers

@@ -7,8 +7,8 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed.api.shape import name as name_shape
-from computed.api.shape import uuid
+from computed.api.schemas import name as name_shape
+from computed.api.schemas import uuid
 from computed.placement.candidates import fits_amount, fits_group
 from computed.placement.fault import DUPLICATE, IN_USE, CodedFault, concurrent
 from computed.placement.query import groups_of, json_of, offer_of

@@ -7,9 +7,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed.api.shape import UUID
+from computed.api.schemas import UUID
 from computed.placement.candidates import Group, Offer
-from computed.schedule import Stock
+from computed.scheduler.filters import Stock
 from computed.tables import provider as tables
 from core.api.body import decoded
 from core.api.call import Call

@@ -51,7 +51,7 @@ server = sa.Table(
     sa.Column("key_data", sa.Text),
     sa.Column("user_data", sa.Text),
     flag_column("config_drive"),
-    object_column("drive_secrets", nullable=True),  # see `computed.drive_secrets`
+    object_column("drive_secrets", nullable=True),  # see `computed.guest.drive_secrets`
     object_column("files"),
     text_column("availability_zone", NAME_CHARS),
     text_column("pinned_zone", NAME_CHARS, nullable=True),
@@ -102,7 +102,9 @@ disk = sa.Table(
     flag_column("hidden"),  # the server's own disk, no tenant's volume
     flag_column("plugged"),
     object_column("connection", nullable=True),
-    object_column("filesystem", nullable=True),  # of a local disk; see `computed.local_disks`
+    object_column(
+        "filesystem", nullable=True
+    ),  # of a local disk; see `computed.create.local_disks`
     sa.Column("serial_chars", sa.Integer),  # 20 for disks from older releases; NULL: no limit
     number_column("position"),
     time_column("created_us"),

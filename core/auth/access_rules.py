@@ -51,7 +51,7 @@ def permits(rules: Iterable[AccessRule], service: str, method: str, path: str) -
 
 
 class PathPattern:
-    """A rule's path. All states are followed at once, as in `computed.pattern`: bit n of one says that n atoms have been matched."""
+    """A rule's path. All states are followed at once, as in `computed.api.regex_filter`: bit n of one says that n atoms have been matched."""
 
     def __init__(self, text: str) -> None:
         pieces = WILD.split(text)

@@ -17,7 +17,7 @@ from blockd.tables.backup import backup
 from blockd.tables.snapshot import snapshot
 from blockd.tables.volume import volume
 from blockd.tables.volume_type import volume_type
-from computed import servers
+from computed.db import servers
 from core.auth.service_token import SERVICE
 from core.errors import RingstackError
 from core.sql import rows

@@ -8,7 +8,7 @@ from typing import NamedTuple
 import sqlalchemy as sa
 from msgspec.structs import replace
 
-from computed import servers
+from computed.db import servers
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row

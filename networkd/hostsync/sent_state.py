@@ -1,4 +1,4 @@
-"""What hosts have, so that removing it is an order and never a gap in a list (`computed.told` is the same for guests and their devices).
+"""What hosts have, so that removing it is an order and never a gap in a list (`computed.hostsync.sent_state` is the same for guests and their devices).
 
 A row is written before a host hears of a port or a router for the first time, and stays until the host has done without it. So a database
 that was put back to an older copy orders nothing away that was made since.

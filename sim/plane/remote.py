@@ -11,7 +11,7 @@ from functools import wraps
 from typing import Any
 
 from blockd.contract import ExportInfo, ExportRow, Limits
-from computed.outside import ConsoleLine
+from computed.remote import ConsoleLine
 from core.errors import NotFound, Unavailable
 from sim.plane.world import World
 from volume.contract import Disk
@@ -185,7 +185,7 @@ class Chunks:
 
 
 class Agents:
-    """`computed.outside.Daemons`: nobody asks them here."""
+    """`computed.remote.Daemons`: nobody asks them here."""
 
     async def log(self, host: str, server_id: str) -> bytes:
         """See the port."""

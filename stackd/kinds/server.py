@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 import sqlalchemy as sa
 
-from computed import keys
+from computed.guest import keypairs
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from core.sql import rows
 from core.sql.database import Connection
@@ -629,10 +629,10 @@ class KeyPair(ApiKind):
     async def prepare(self, task: Task) -> None:
         """A new pair, if it was given no key."""
         if not task.properties["public_key"]:
-            make, now_s = keys.generate, task.service.now_us() // 1_000_000
+            make, now_s = keypairs.generate, task.service.now_us() // 1_000_000
             if task.properties["type"] == CERTIFICATE:
                 now = datetime.fromtimestamp(now_s, UTC)
-                make = partial(keys.generate_certificate, task.stack["user_id"], now)
+                make = partial(keypairs.generate_certificate, task.stack["user_id"], now)
             pair = await task.service.env.offload(make)
             task.data |= {"public_key": pair.public, "private_key": pair.private}
 

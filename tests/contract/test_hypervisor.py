@@ -16,10 +16,10 @@ from msgspec.structs import replace
 
 from cli import guests
 from computed.agent.domain_xml import Surroundings
+from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
-from computed.fake import FakeHypervisor
-from computed.port import (
+from computed.contract import (
     CRASHED,
     PAUSED,
     RUNNING,

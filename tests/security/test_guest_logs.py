@@ -12,7 +12,7 @@ import pytest
 
 from computed.agent.libvirt_driver import LOG_BYTES, last_bytes
 from computed.agent.libvirtd import LOG_BYTES_MAX, LOGS_OLD, Libvirtd, old_logs
-from computed.port import Domain
+from computed.contract import Domain
 from core.real import RealEnv
 from networkd.agent.dnsmasq import LOG_BYTES_MAX as DNSMASQ_LOG_BYTES_MAX
 from networkd.agent.dnsmasq import Dnsmasqs

@@ -18,8 +18,9 @@ import sqlalchemy as sa
 from authd.credential import credentials, trusts
 from authd.tables.revocation import revocation
 from authd.token import revocations
-from computed import servers, tidying
-from computed.pattern import Pattern
+from computed import purge
+from computed.api.regex_filter import Pattern
+from computed.db import servers
 from core.api.fault import Fault
 from core.auth.revocation import AUDIT, USER
 from core.sql import rows
@@ -200,17 +201,17 @@ def test_deleted_servers_do_not_heap_up(compute: ComputeSite) -> None:
     compute.boot(name="one")
     row = row_of(compute)
     now_us = compute.service.now_us()
-    gone = [now_us - n for n in range(3)] + [now_us - tidying.KEPT_US - 1]
+    gone = [now_us - n for n in range(3)] + [now_us - purge.KEPT_US - 1]
     for number, (project, deleted_us) in enumerate(product(("demo", "other"), gone)):
         columns = {"project_id": PROJECTS[project], "deleted_us": deleted_us}
         copies(compute, {**row, "number": 100 + number}, 1, **columns)
 
     async def tidy(kept: int) -> int:
         async with compute.database.write() as db:
-            await tidying.forget(db, now_us, kept)
+            await purge.forget(db, now_us, kept)
             return await rows.count(db, servers.TABLE)
 
-    assert compute.run(tidy(tidying.KEPT_MAX)) == 1 + 2 * 3
+    assert compute.run(tidy(purge.KEPT_MAX)) == 1 + 2 * 3
     assert compute.run(tidy(2)) == 1 + 2 * 2
 
 

@@ -10,10 +10,10 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from computed.agent.asked import Asked, listen
-from computed.daemons import HostDaemons
-from computed.fake import GREETING, FakeHypervisor
-from computed.port import SCREEN, Capacity, Domain
+from computed.agent.fake_hypervisor import GREETING, FakeHypervisor
+from computed.agent.rpc import Asked, listen
+from computed.contract import SCREEN, Capacity, Domain
+from computed.hostsync.agent_client import HostDaemons
 from core import limits
 from core.auth.service_token import ServiceIdentity
 from core.errors import NotFound

@@ -57,7 +57,7 @@ VALUES = {
 
 # modules of such alone, beside the protocols of what acts
 PLAIN_MODULES = {
-    "computed.port",
+    "computed.contract",
     "meterd.alarms.definition",  # what somebody says, checked
     "meterd.contract",
     "meterd.points",

@@ -11,8 +11,8 @@ import sqlalchemy as sa
 from apid.check.checker import Checker, Mended, Wanted
 from apid.check.mend import Services
 from blockd.db import attachments, volumes
-from computed import servers
-from computed.port import RUNNING
+from computed.contract import RUNNING
+from computed.db import servers
 from computed.tables import provider
 from core.auth.service_token import daemon_of
 from core.http.server import Request, Response

@@ -9,7 +9,7 @@ import pytest
 import sqlalchemy as sa
 
 from apid import host_name
-from computed import hosts
+from computed.db import hosts
 from core.errors import Conflict
 from core.sql import rows
 from tests.block_site import BlockSite

@@ -14,8 +14,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from websockets.asyncio.client import connect
 
+from computed.agent.fake_hypervisor import GREETING, PROMPT
 from computed.console_proxy import JOINED_MAX, ConsoleProxy, file_of
-from computed.fake import GREETING, PROMPT
 from core.api.server import ApiServer
 from core.auth.revocation import GRANT, Revocation, RevocationList
 from core.errors import NotFound

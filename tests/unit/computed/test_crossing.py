@@ -12,9 +12,9 @@ import pytest
 from msgspec.structs import replace
 
 from blockd.db import attachments
-from computed import servers
+from computed.agent.fake_hypervisor import Machine
 from computed.agent.loop import Agent, Orders
-from computed.fake import Machine
+from computed.db import servers
 from computed.jobs.server_job import ServerJob
 from core.errors import Unavailable
 from core.http.server import Request

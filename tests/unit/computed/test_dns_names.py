@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from computed import servers
+from computed.db import servers
 from core.sql import rows
 from tests.compute_site import IMAGE, NETWORK, ComputeSite
 

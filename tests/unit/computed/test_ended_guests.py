@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from computed.agent.cleanup import stop_all
+from computed.agent.fake_hypervisor import FakeHypervisor, Machine
 from computed.agent.loop import BOOT_S, RESTART_S, Orders
-from computed.fake import FakeHypervisor, Machine
-from computed.port import CRASHED, PAUSED, RUNNING, STOPPED, Capacity, Domain
+from computed.contract import CRASHED, PAUSED, RUNNING, STOPPED, Capacity, Domain
 from core.errors import Unavailable
 from tests.agent_site import AgentSite
 from tests.virtual import World, run

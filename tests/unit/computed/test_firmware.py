@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 import sqlalchemy as sa
 
-from computed import servers
-from computed.agent.memory import FILE_BYTES_MAX
+from computed.agent.nvram import FILE_BYTES_MAX
+from computed.db import servers
 from core.rpc import service_wire as wire
 from core.rpc.service_server import request_of
 from core.sql import rows

@@ -8,9 +8,10 @@ from typing import Any
 
 import pytest
 
-from computed import servers, tables
+from computed import tables
 from computed.agent.domain_xml import disk_element
-from computed.port import Domain
+from computed.contract import Domain
+from computed.db import servers
 from core.sql import rows
 from tests.compute_site import IMAGE, NETWORK, ComputeSite
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from computed import servers
+from computed.db import servers
 from computed.states import status_of
 from core.errors import Refused
 from tests.compute_site import IMAGE, NETWORK, ComputeSite

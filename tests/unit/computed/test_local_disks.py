@@ -10,7 +10,7 @@ import pytest
 
 from blockd.operations.filesystems import Filesystem, format_volume
 from cli.main import find_system_tools
-from computed import servers
+from computed.db import servers
 from core.errors import Refused
 from tests.compute_site import IMAGE, ComputeSite
 

@@ -7,9 +7,9 @@ from typing import Any
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from computed import schedule
 from computed.placement.candidates import Group, Offer, candidates
-from computed.schedule import Ask, HostView, Stock
+from computed.scheduler import filters
+from computed.scheduler.filters import Ask, HostView, Stock
 from tests.compute_site import ComputeSite
 from tests.identity_site import Reply
 
@@ -101,13 +101,13 @@ def host(name: str, room: int, **columns: Any) -> HostView:
 
 def test_reasons_name_host_filter_and_amount() -> None:
     hosts = [host("a", 100), host("b", 900, alive=False), host("c", 700), host("d", 800)]
-    verdict = schedule.choose(hosts, Ask({"MEMORY_MB": 612}))
+    verdict = filters.choose(hosts, Ask({"MEMORY_MB": 612}))
     assert verdict.host is not None
     assert verdict.host.name == "d"
     said = {one[0]: one[2] for one in verdict.reasons}
     assert said["a"] == "MB of RAM short by 512"
     assert said["b"] == "it is down"
-    nobody = schedule.choose(hosts, Ask({"MEMORY_MB": 2000}))
+    nobody = filters.choose(hosts, Ask({"MEMORY_MB": 2000}))
     assert nobody.host is None
     assert nobody.summary().startswith("No valid host was found. a: ")
 
@@ -119,7 +119,7 @@ def test_reasons_name_host_filter_and_amount() -> None:
 )
 def test_the_choice_fits_and_is_found_when_there_is_one(rooms: list[int], wanted: int) -> None:
     hosts = [host(f"h{at}", room) for at, room in enumerate(rooms)]
-    verdict = schedule.choose(hosts, Ask({"MEMORY_MB": wanted}))
+    verdict = filters.choose(hosts, Ask({"MEMORY_MB": wanted}))
     assert (verdict.host is None) == (max(rooms) < wanted)
     assert len(verdict.reasons) == len(hosts)
     if verdict.host is not None:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from computed.fake import FakeHypervisor
+from computed.agent.fake_hypervisor import FakeHypervisor
 from core.errors import Refused, Unavailable
 from tests.compute_site import ComputeSite
 

@@ -8,9 +8,9 @@ import pytest
 from hypothesis import assume, given, settings
 from hypothesis import strategies as st
 
-from computed import reconcile
-from computed.fake import FakeHypervisor, Machine
-from computed.port import (
+from computed.agent import reconcile
+from computed.agent.fake_hypervisor import FakeHypervisor, Machine
+from computed.contract import (
     ABSENT,
     CRASHED,
     PAUSED,

@@ -12,7 +12,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.serialization import pkcs12
 
-from computed.pattern import Pattern
+from computed.api.regex_filter import Pattern
 from core.api.fault import Fault
 from tests.compute_site import IMAGE, NETWORK, ComputeSite
 

@@ -6,8 +6,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed import hosts, told
-from computed.port import RUNNING, STOPPED
+from computed.contract import RUNNING, STOPPED
+from computed.db import hosts
+from computed.hostsync import sent_state
 from computed.tables import metadata
 from core.sql import rows
 from tests.compute_site import ComputeSite
@@ -97,7 +98,7 @@ def test_a_host_that_was_away_is_told_what_is_to_go(small: ComputeSite) -> None:
 
     async def remembered() -> dict[str, set[str]]:
         async with small.database.read() as db:
-            return await told.of_host(db, host)
+            return await sent_state.of_host(db, host)
 
     assert list(small.run(remembered())) == [name]
     small.begin()  # so that there is something to wait for

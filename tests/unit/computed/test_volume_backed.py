@@ -9,8 +9,8 @@ import pytest
 
 from authd.catalog import services
 from authd.resource import limits
-from computed import servers
-from computed.fake import Machine
+from computed.agent.fake_hypervisor import Machine
+from computed.db import servers
 from core.sql import rows
 from core.sql.database import Connection
 from tests.compute_site import IMAGE, ComputeSite

@@ -8,8 +8,7 @@ from hypothesis import strategies as st
 from lxml import etree
 from msgspec.structs import replace
 
-from computed import guest
-from computed.agent import growth
+from computed.agent import disk_resize
 from computed.agent.config_drive import decoded
 from computed.agent.domain_xml import (
     Surroundings,
@@ -26,7 +25,8 @@ from computed.agent.domain_xml import (
     text_of,
     with_disk,
 )
-from computed.port import Disk, Domain, Interface
+from computed.contract import Disk, Domain, Interface
+from computed.guest import image_properties
 from core.errors import Corrupt, Refused, Unavailable
 
 AROUND = Surroundings("qemu", "/data/compute/m")
@@ -93,7 +93,7 @@ def test_the_config_drive_is_a_cdrom_in_a_free_slot(
 ) -> None:
     disks = tuple(Disk("v", name, name, "x", "/s") for name in devices)
     domain = Domain(SERVER, "i", 64, 1, disks, config_drive={"a": ""})
-    bus, machine = guest.cdrom_bus(properties), guest.machine(properties)
+    bus, machine = image_properties.cdrom_bus(properties), image_properties.machine(properties)
     xml = domain_xml(replace(domain, config_drive_bus=bus, machine=machine), AROUND)
     drive = etree.fromstring(xml).find("devices/disk[@type='file'][@device='cdrom']/target")
     assert drive is not None
@@ -209,27 +209,27 @@ class Monitor:
 def test_growing_leaves_the_names_that_libvirt_knows() -> None:
     """Also when there is something left of an attempt before."""
     monitor, disk = Monitor(), Disk("v", "a1", "vda", "x", "/s", size_bytes=7)
-    monitor.nodes["libvirt-1-storage" + growth.SPARE] = None
+    monitor.nodes["libvirt-1-storage" + disk_resize.SPARE] = None
     for _ in range(2):
-        growth.tell(monitor, disk)
+        disk_resize.tell(monitor, disk)
         assert monitor.size == 7
         assert monitor.nodes == {
             "libvirt-1-storage": None,
             "libvirt-1-format": "libvirt-1-storage",
         }
     with pytest.raises(Unavailable):
-        growth.tell(monitor, Disk("v", "other", "vda", "x", "/s"))
+        disk_resize.tell(monitor, Disk("v", "other", "vda", "x", "/s"))
 
 
 def test_a_disk_grows_at_the_next_attempt_wherever_one_was_cut_off() -> None:
     """The block daemon starts again just then, say; the disk may be on either connection."""
     disk = Disk("v", "a1", "vda", "x", "/s", size_bytes=7)
-    growth.tell(whole := Monitor(), disk)
+    disk_resize.tell(whole := Monitor(), disk)
     for step in range(1, whole.count + 1):
         monitor = Monitor(fails_at=step)
         with pytest.raises(Unavailable):
-            growth.tell(monitor, disk)
-        growth.tell(monitor, disk)
+            disk_resize.tell(monitor, disk)
+        disk_resize.tell(monitor, disk)
         assert (monitor.size, monitor.nodes) == (7, whole.nodes), step
 
 

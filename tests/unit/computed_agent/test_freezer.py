@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
+from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.freezer import LEASE_S, RETRY_MAX_S, Freezer
-from computed.fake import FakeHypervisor
-from computed.port import Capacity, Domain
+from computed.contract import Capacity, Domain
 from core.errors import Unavailable
 from tests import virtual
 

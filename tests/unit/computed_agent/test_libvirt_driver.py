@@ -9,15 +9,15 @@ from pathlib import Path
 
 import pytest
 
-from computed.agent import binding
+from computed.agent import libvirt_loader
 from computed.agent.domain_xml import Surroundings
 from computed.agent.libvirt_driver import LASTING, THREADS, LibvirtHypervisor, connected
-from computed.port import Capacity
+from computed.contract import Capacity
 from core.errors import NotFound, Unavailable
 from core.real import RealEnv
 
 needs_libvirt = pytest.mark.skipif(
-    not (binding.DEBIAN / "libvirt.py").exists(), reason=binding.PACKAGE
+    not (libvirt_loader.DEBIAN / "libvirt.py").exists(), reason=libvirt_loader.PACKAGE
 )
 CAPACITY = Capacity(1, 1024, 1, "QEMU", 0, "h1")
 
@@ -61,7 +61,7 @@ def test_a_host_says_how_it_is_while_guests_keep_others_waiting(tmp_path: Path) 
 @pytest.mark.parametrize("gone", [True, False])
 def test_a_machine_that_cannot_be_looked_at_has_not_gone(*, gone: bool) -> None:
     """libvirtd ends in the middle of a look: whoever waits for a machine to be off must not hear that there is none."""
-    libvirt = binding.load()
+    libvirt = libvirt_loader.load()
 
     class Domain:
         def UUIDString(self) -> str:
@@ -97,7 +97,7 @@ def test_a_machine_that_cannot_be_looked_at_has_not_gone(*, gone: bool) -> None:
 @needs_libvirt
 def test_a_guest_that_sleeps_by_itself_is_woken() -> None:
     """Its memory is where it was: there is nothing to start."""
-    libvirt = binding.load()
+    libvirt = libvirt_loader.load()
     woken: list[str] = []
 
     class Domain:

@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from computed.agent.loop import HEARTBEAT_S, Orders
-from computed.port import RUNNING, STOPPED
+from computed.contract import RUNNING, STOPPED
 from core.errors import Unavailable
 from tests.agent_site import AgentSite
 from tests.compute_site import IMAGE

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from computed.agent.api import at_home
+from computed.agent.api_client import at_home
 from computed.agent.libvirtd import Libvirtd
-from computed.port import Disk, Domain, HostWanted, Wanted
+from computed.contract import Disk, Domain, HostWanted, Wanted
 from core.installation import Installation
 
 

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
-from computed.servers import JOBS
+from computed.db.servers import JOBS
 from core.sql import rows
 from core.sql.database import Changes, Connection, happened
 from meterd.accounting import holdings

@@ -1,0 +1,361 @@
+"""A hypervisor in memory: machines that do at once what they are told, and no machine that libvirt would refuse. For tests, simulation and scale.
+
+`verbs` counts what was done, `refused` has what could not be; a test may make a verb fail (`failing`) or a guest deaf (`deaf`: it
+ignores the power button).
+"""
+
+from __future__ import annotations
+
+import socket
+from collections import Counter
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+from msgspec.structs import replace
+
+from computed.contract import (
+    CRASHED,
+    PAUSED,
+    RUNNING,
+    SCREEN,
+    STOPPED,
+    SUSPENDED,
+    Capacity,
+    Disk,
+    Domain,
+    Interface,
+    Observed,
+)
+from core.env import Env
+from core.errors import NotFound, Refused, Unavailable
+
+LOG = "".join(f"[    0.{line:06}] fake machine {{name}}: line {line}\n" for line in range(20))
+
+
+GREETING = b"RFB 003.008\n"
+PROMPT = b"login: "
+
+OFF = frozenset({STOPPED, CRASHED})
+PLUGGABLE = frozenset({"virtio", "scsi", "usb"})  # buses that take disks while a machine runs
+
+
+@dataclass
+class Machine:
+    """One machine: the definition that its next start will have, and what is plugged in now."""
+
+    domain: Domain
+    power: str = CRASHED  # nobody has turned it off; see `computed.contract`
+    disks: dict[str, Disk] = field(default_factory=dict)
+    interfaces: dict[str, Interface] = field(default_factory=dict)
+    started_us: int = 0
+    log: str = ""
+    boots: int = 0
+    load: float = 0.05  # the share of its processors that the guest uses
+    booted: tuple[str, ...] = ()  # with these disks, the last time
+    passwords: dict[str, str] = field(default_factory=dict)  # set by the guest's agent
+    frozen: bool = False  # The guest agent has frozen the file systems.
+    consoles: list[socket.socket] = field(
+        default_factory=list
+    )  # its ends of those that were opened
+
+    def define(self, domain: Domain) -> None:
+        """Change the definition; a machine that is off has these devices at once. Raises Refused."""
+        check(domain)
+        self.domain = domain
+        if self.power in OFF:
+            self.disks = {disk.attachment_id: disk for disk in domain.disks}
+            self.interfaces = {one.port_id: one for one in domain.interfaces}
+
+
+def check(domain: Domain) -> None:
+    """Refuse a definition as libvirt does. Pure."""
+    for what, names in (
+        ("target", [disk.device for disk in domain.disks]),
+        ("alias", [disk.attachment_id for disk in domain.disks]),
+        ("alias", [one.port_id for one in domain.interfaces]),
+        ("boot order", [disk.boot_index for disk in domain.disks if disk.boot_index >= 0]),
+    ):
+        for name, count in Counter[object](names).items():
+            if count > 1:
+                raise Refused("BadMachine", f"{what} '{name}' used for more than one device")
+
+
+def with_disk(disks: Iterable[Disk], disk: Disk) -> tuple[Disk, ...]:
+    """One more disk. Where it is booted from in place of another, the others come after it. Pure."""
+    held = tuple(disks)
+    first = disk.boot_index
+    if first >= 0 and any(one.boot_index == first for one in held):
+        held = tuple(
+            replace(one, boot_index=one.boot_index + (one.boot_index >= first)) for one in held
+        )
+    return (*held, disk)
+
+
+class FakeHypervisor:
+    """`computed.contract.Hypervisor` in memory."""
+
+    def __init__(self, env: Env, capacity: Capacity) -> None:
+        self._env = env
+        self._capacity = capacity
+        self.machines: dict[str, Machine] = {}
+        self.failing: dict[str, Unavailable | Refused] = {}  # by verb
+        self.deaf: set[str] = set()
+        self.refused: list[str] = []
+        self.verbs: Counter[str] = Counter()
+
+    def _machine(self, verb: str, server_id: str) -> Machine:
+        self._note(verb)
+        machine = self.machines.get(server_id)
+        if machine is None:
+            raise NotFound("NoMachine", f"there is no machine of server {server_id}")
+        return machine
+
+    def _note(self, verb: str) -> None:
+        if verb in self.failing:
+            raise self.failing[verb]
+        self.verbs[verb] += 1
+
+    async def capacity(self) -> Capacity:
+        """What the host offers."""
+        return self._capacity
+
+    async def observe(self) -> dict[str, Observed]:
+        """Every machine."""
+        return {
+            server_id: Observed(
+                server_id,
+                machine.power,
+                disks=tuple(machine.disks),
+                interfaces=tuple(machine.interfaces),
+                vnc_port=5900 if machine.power == RUNNING else 0,
+                started_us=machine.started_us,
+            )
+            for server_id, machine in self.machines.items()
+        }
+
+    async def define(self, domain: Domain) -> None:
+        """Make or change the definition."""
+        self._note("define")
+        machine = self.machines.get(domain.server_id) or Machine(domain)
+        self._define(machine, domain)
+        self.machines[domain.server_id] = machine
+
+    def _define(self, machine: Machine, domain: Domain) -> None:
+        try:
+            machine.define(domain)
+        except Refused as error:
+            self.refused.append(f"{machine.domain.name}: {error.message}")
+            raise
+
+    async def start(self, server_id: str) -> None:
+        """Power on."""
+        machine = self._machine("start", server_id)
+        if machine.power in OFF:
+            machine.power, machine.frozen = RUNNING, False
+            machine.boots += 1
+            machine.booted = tuple(machine.disks)
+            machine.started_us = self._env.wall_us()
+            machine.log += LOG.format(name=machine.domain.name)
+
+    async def shutdown(self, server_id: str) -> None:
+        """The power button, which the guest obeys unless it is deaf."""
+        machine = self._machine("shutdown", server_id)
+        if machine.power == RUNNING and server_id not in self.deaf:
+            machine.power = STOPPED
+            machine.define(machine.domain)
+
+    async def stop(self, server_id: str) -> None:
+        """Power off."""
+        machine = self._machine("stop", server_id)
+        machine.power = STOPPED
+        machine.define(machine.domain)
+
+    async def reset(self, server_id: str) -> None:
+        """The reset button."""
+        machine = self._machine("reset", server_id)
+        if machine.power in OFF:
+            raise Unavailable("NotRunning", "the machine is off")
+        machine.power = RUNNING
+        machine.boots += 1
+
+    async def pause(self, server_id: str) -> None:
+        """Stop the processors."""
+        machine = self._machine("pause", server_id)
+        if machine.power == RUNNING:
+            machine.power = PAUSED
+
+    async def resume(self, server_id: str, disks: Sequence[Disk] = ()) -> None:
+        """Go on."""
+        machine = self._machine("resume", server_id)
+        if machine.power == SUSPENDED:
+            machine.disks |= {
+                one.attachment_id: one for one in disks if one.attachment_id in machine.disks
+            }
+        if machine.power in {PAUSED, SUSPENDED}:
+            machine.power = RUNNING
+
+    async def suspend(self, server_id: str) -> None:
+        """Keep the memory and power off."""
+        machine = self._machine("suspend", server_id)
+        if machine.power in {RUNNING, PAUSED}:
+            machine.power = SUSPENDED
+
+    async def destroy(self, server_id: str) -> None:
+        """Forget it."""
+        self._note("destroy")
+        self.machines.pop(server_id, None)
+
+    async def attach_disk(self, server_id: str, disk: Disk) -> None:
+        """Plug a disk in."""
+        machine = self._machine("attach_disk", server_id)
+        if disk.attachment_id in machine.disks:
+            return
+        if machine.power not in OFF and (disk.bus not in PLUGGABLE or disk.kind != "disk"):
+            self.refused.append(f"{machine.domain.name}: a {disk.bus} {disk.kind} while it runs")
+            raise Refused("BadMachine", f"disk bus '{disk.bus}' cannot be hotplugged.")
+        if all(one.attachment_id != disk.attachment_id for one in machine.domain.disks):
+            disks = with_disk(machine.domain.disks, disk)
+            self._define(machine, replace(machine.domain, disks=disks))
+        machine.disks[disk.attachment_id] = disk
+
+    async def detach_disk(self, server_id: str, attachment_id: str) -> None:
+        """Unplug it."""
+        machine = self._machine("detach_disk", server_id)
+        left = tuple(one for one in machine.domain.disks if one.attachment_id != attachment_id)
+        machine.define(replace(machine.domain, disks=left))
+        if attachment_id in machine.disks:
+            self._let_go(machine)
+            del machine.disks[attachment_id]
+
+    def _let_go(self, machine: Machine) -> None:
+        """A guest whose processors stand still lets go of nothing."""
+        if machine.power == PAUSED:
+            raise Unavailable("StillPlugged", "the guest has not let go of the device yet")
+
+    async def resize_disk(self, server_id: str, disk: Disk) -> None:
+        """Tell the guest."""
+        self._machine("resize_disk", server_id).disks[disk.attachment_id] = disk
+
+    async def attach_interface(self, server_id: str, interface: Interface) -> None:
+        """Plug an interface in."""
+        machine = self._machine("attach_interface", server_id)
+        held = machine.domain.interfaces
+        if all(one.port_id != interface.port_id for one in held):
+            self._define(machine, replace(machine.domain, interfaces=(*held, interface)))
+        machine.interfaces[interface.port_id] = interface
+
+    async def detach_interface(self, server_id: str, port_id: str) -> None:
+        """Unplug it."""
+        machine = self._machine("detach_interface", server_id)
+        left = tuple(one for one in machine.domain.interfaces if one.port_id != port_id)
+        machine.define(replace(machine.domain, interfaces=left))
+        if port_id in machine.interfaces:
+            self._let_go(machine)
+            del machine.interfaces[port_id]
+
+    async def console_log(self, server_id: str) -> bytes:
+        """What it has written."""
+        return self._machine("console_log", server_id).log.encode()
+
+    async def console(self, server_id: str, kind: str) -> socket.socket:
+        """A screen greets, as VNC does, and a serial line asks who is there."""
+        machine = self._machine("console", server_id)
+        if machine.power != RUNNING:
+            raise NotFound("NoConsole", "there is no console now")
+        ours, end = socket.socketpair()
+        end.sendall(GREETING if kind == SCREEN else PROMPT)
+        machine.consoles.append(end)
+        return ours
+
+    async def screenshot(self, server_id: str) -> bytes:
+        """One black dot."""
+        self._machine("screenshot", server_id)
+        return b"P6\n1 1\n255\n\0\0\0"
+
+    async def set_password(self, server_id: str, user: str, password: str) -> None:
+        """The guest's agent remembers it, when there is one."""
+        machine = self._machine("set_password", server_id)
+        if not machine.domain.guest_agent or machine.power != RUNNING:
+            raise Unavailable("NoAgent", "the guest's agent does not answer")
+        machine.passwords[user] = password
+
+    async def freeze(self, server_id: str) -> int:
+        """Freeze the guest's only file system."""
+        machine = self._machine("freeze", server_id)
+        if not machine.domain.guest_agent or machine.power != RUNNING:
+            raise Unavailable("NoAgent", "the guest agent does not respond")
+        machine.frozen = True
+        return 1
+
+    async def thaw(self, server_id: str) -> int:
+        """Thaw the guest's only file system."""
+        machine = self._machine("thaw", server_id)
+        if machine.power in OFF:
+            return 0
+        if not machine.domain.guest_agent or machine.power != RUNNING:
+            raise Unavailable("NoAgent", "the guest agent does not respond")
+        was_frozen, machine.frozen = machine.frozen, False
+        return int(was_frozen)
+
+    async def diagnostics(self, server_id: str) -> dict[str, object]:
+        """Counters in the form of microversion 2.48."""
+        machine = self._machine("diagnostics", server_id)
+        domain = machine.domain
+        return {
+            "state": machine.power if machine.power in {RUNNING, PAUSED} else "shutdown",
+            "driver": "libvirt",
+            "hypervisor": "fake",
+            "hypervisor_os": "linux",
+            "uptime": max(0, self._env.wall_us() - machine.started_us) // 1_000_000,
+            "config_drive": bool(domain.config_drive),
+            "num_cpus": domain.vcpus,
+            "num_nics": len(machine.interfaces),
+            "num_disks": len(machine.disks),
+            "memory_details": {"maximum": domain.memory_mb, "used": domain.memory_mb},
+            "cpu_details": [
+                {"id": number, "time": 0, "utilisation": 0} for number in range(domain.vcpus)
+            ],
+            "nic_details": [
+                {"mac_address": one.mac, "rx_octets": 0, "rx_packets": 0, "tx_octets": 0}
+                for one in machine.interfaces.values()
+            ],
+            "disk_details": [
+                {"read_bytes": 0, "read_requests": 0, "write_bytes": 0, "write_requests": 0}
+                for _ in machine.disks
+            ],
+        }
+
+    async def statistics(self) -> dict[str, dict[str, Any]]:
+        """A guest that runs keeps its processors busy for the share that a test says, and reads and sends a little."""
+        self._note("statistics")
+        return {name: self._statistics(machine) for name, machine in self.machines.items()}
+
+    def _statistics(self, machine: Machine) -> dict[str, Any]:
+        domain = machine.domain
+        sizes = {"vcpu.maximum": domain.vcpus, "balloon.maximum": domain.memory_mb * 1024}
+        if machine.power in OFF or machine.power == SUSPENDED:
+            return {"state.state": 5, **sizes}
+        up_us = max(0, self._env.wall_us() - machine.started_us)
+        used_ns = int(up_us * 1000 * machine.load)
+        found: dict[str, Any] = {
+            "state.state": 3 if machine.power == PAUSED else 1,
+            "cpu.time": used_ns * domain.vcpus,
+            "vcpu.current": domain.vcpus,
+            **{f"vcpu.{at}.time": used_ns for at in range(domain.vcpus)},
+            **sizes,
+            "balloon.current": domain.memory_mb * 1024,
+            "balloon.rss": domain.memory_mb * 512,
+            "block.count": len(machine.disks),
+            "net.count": len(machine.interfaces),
+        }
+        for at, disk in enumerate(machine.disks.values()):
+            done = up_us // 1_000_000
+            found |= {f"block.{at}.name": disk.device, f"block.{at}.capacity": disk.size_bytes}
+            found |= {f"block.{at}.{way}.reqs": done for way in ("rd", "wr")}
+            found |= {f"block.{at}.{way}.bytes": done * 4096 for way in ("rd", "wr")}
+        for at, one in enumerate(machine.interfaces.values()):
+            found |= {f"net.{at}.name": one.tap}
+            found |= {f"net.{at}.{way}.pkts": up_us // 1_000_000 for way in ("rx", "tx")}
+            found |= {f"net.{at}.{way}.bytes": up_us // 10_000 for way in ("rx", "tx")}
+        return found

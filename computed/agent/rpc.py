@@ -1,0 +1,132 @@
+"""What the service asks a host's agent about one machine, over links alone.
+
+`GET /log/SERVER`, `/diagnostics/SERVER`, `/screenshot/SERVER`, `POST /password/SERVER`. `POST /vnc/SERVER` or `/serial/SERVER` opens a
+console, which is read and written by GET and POST of the `/line/NAME` that it answers, and closed by DELETE.
+`POST /freeze/SERVER` and `POST /thaw/SERVER` take a lease id as their body; see `freezer`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+import msgspec
+
+from computed.agent.console_relay import ConsoleLines
+from computed.agent.freezer import Freezer
+from computed.contract import Hypervisor
+from core.env import Env
+from core.errors import NotFound, Refused, RingstackError
+from core.http.message import Request, Response
+from core.installation import Installation
+from core.rpc import service_wire as wire
+from core.rpc.frame import Frame
+from core.rpc.link import FrameServer, ServerConnection
+from core.rpc.service_server import ServiceCalls
+
+PASSWORD_BYTES_MAX = 4096
+LEASE_BYTES_MAX = 64
+TYPED_BYTES_MAX = 1 << 20
+
+
+class Password(msgspec.Struct, frozen=True):
+    """Whose password in the guest is to be what."""
+
+    user: str
+    password: str
+
+
+class Asked:
+    """Answers for the machines of this process; `holder` finds the hypervisor of a server, or raises NotFound."""
+
+    def __init__(
+        self, env: Env, holder: Callable[[str], Hypervisor], freezer: Freezer | None = None
+    ) -> None:
+        self._holder = holder
+        self._freezer = freezer or Freezer(holder)
+        self._lines = ConsoleLines(env)
+
+    async def handle(self, request: Request) -> Response:
+        """One question."""
+        try:
+            return await self._answer(request)
+        except NotFound as error:
+            return _said(404, error)
+        except Refused as error:
+            return _said(400, error)
+        except RingstackError as error:
+            return _said(503, error)
+
+    async def _answer(self, request: Request) -> Response:
+        kind, _, server_id = request.path.removeprefix("/").partition("/")
+        if kind == "line":
+            return await self._line(request, server_id)
+        hypervisor = self._holder(server_id)
+        match request.method, kind:
+            case "GET", "log":
+                return Response(200, (), await hypervisor.console_log(server_id))
+            case "GET", "screenshot":
+                return Response(200, (), await hypervisor.screenshot(server_id))
+            case "GET", "diagnostics":
+                return _json(200, await hypervisor.diagnostics(server_id))
+            case "POST", "password":
+                told = _password(await request.body.read_all(PASSWORD_BYTES_MAX))
+                await hypervisor.set_password(server_id, told.user, told.password)
+                return _json(200, {})
+            case "POST", ("freeze" | "thaw"):
+                return await self._quiesce(request, kind, server_id)
+            case "POST", ("vnc" | "serial"):
+                line = await self._lines.open(await hypervisor.console(server_id, kind))
+                return _json(200, {"line": line})
+        raise NotFound("NoQuestion", "an agent is not asked that")
+
+    async def _quiesce(self, request: Request, verb: str, server_id: str) -> Response:
+        lease_id = bytes(await request.body.read_all(LEASE_BYTES_MAX)).decode("latin-1")
+        if not lease_id:
+            raise Refused("NoLease", f"the {verb} request has no lease id")
+        if verb == "thaw":
+            return _json(200, {"stayed_frozen": await self._freezer.thaw(server_id, lease_id)})
+        await self._freezer.freeze(server_id, lease_id)
+        return _json(200, {})
+
+    async def _line(self, request: Request, name: str) -> Response:
+        """A console that is open."""
+        if request.method == "GET":
+            return Response(200, (), await self._lines.read(name))
+        if request.method == "POST":
+            await self._lines.write(name, await request.body.read_all(TYPED_BYTES_MAX))
+        else:
+            self._lines.close(name)
+        return Response(204)
+
+
+async def listen(
+    env: Env, installation: Installation, hosts: list[str], asked: Asked
+) -> FrameServer:
+    """Answer at the socket of each of these hosts."""
+    calls = ServiceCalls(asked.handle)
+
+    def handle(connection: ServerConnection, frame: Frame) -> None:
+        if frame.operation == wire.HOST:
+            calls.handle(connection, frame)
+        else:
+            connection.reply(frame, wire.BAD)
+
+    server = FrameServer(env, installation.secrets().cluster_key, handle)
+    for host in hosts:
+        await server.listen(installation.host_socket(host))
+    return server
+
+
+def _password(raw: bytes) -> Password:
+    try:
+        return msgspec.json.decode(raw, type=Password)
+    except msgspec.MsgspecError:
+        raise Refused("BadSecret", "that is no user and password") from None
+
+
+def _json(status: int, value: object) -> Response:
+    return Response(status, [("Content-Type", "application/json")], msgspec.json.encode(value))
+
+
+def _said(status: int, error: RingstackError) -> Response:
+    return _json(status, {"message": error.message})

@@ -1,0 +1,218 @@
+"""Between the service and the daemons of its hosts: what is wanted, what is reported, what guests may see.
+
+Only services of the cloud may call these (`role:service`), and a host's agents speak for their own host alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from typing import Any
+
+import msgspec
+
+from computed.contract import HostReport, HostWanted, Remembered
+from computed.db import hosts, servers
+from computed.guest import metadata
+from computed.guest.metadata import Facts
+from computed.hostsync import desired_state, observed_state
+from computed.jobs import devices
+from computed.scheduler import select_host
+from computed.service import Service
+from computed.tables import server as tables
+from core.api.call import Answer, Call
+from core.api.fault import Fault, bad_request, conflict, forbidden
+from core.api.route import Route
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
+
+WAIT_S_MAX = 60.0
+LOOK_EVERY_S = 2.0
+HOST_CHARS = 255
+METADATA_DEEP = 8
+PASSWORD_BYTES_MAX = 1020
+FIRMWARE_BYTES_MAX = 1 << 20  # of a file of half a MiB, in the form of JSON
+
+
+class HostCalls:
+    """Operations for hosts."""
+
+    def __init__(self, service: Service) -> None:
+        self._service = service
+        self._database = service.database
+        self._hearing = defaultdict[str, asyncio.Lock](asyncio.Lock)  # by host
+
+    def routes(self) -> list[Route]:
+        """What is served; metadata paths have as many segments as guests ask for."""
+        host, guests = "ringstack:compute:host", "ringstack:compute:metadata"
+        found = [
+            Route("GET", "/host/{host}", host, self.wanted),
+            Route("POST", "/host/{host}", host, self.reported, 204),
+            Route("GET", "/host/{host}/firmware/{server_id}", host, self.firmware),
+            Route(
+                "PUT",
+                "/host/{host}/firmware/{server_id}",
+                host,
+                self.keep_firmware,
+                204,
+                body_bytes_max=FIRMWARE_BYTES_MAX,
+            ),
+            Route("GET", "/why/{server_id}", "ringstack:compute:console", self.why),
+        ]
+        path = "/metadata/{port_id}"
+        for depth in range(METADATA_DEEP):
+            found.append(Route("GET", path, guests, self.metadata))
+            path += f"/{{s{depth}}}"
+        kept = "/metadata/{port_id}/openstack/{version}/password"
+        found.append(Route("GET", kept, guests, self.password))
+        found.append(Route("POST", kept, guests, self.set_password, 200))
+        return found
+
+    async def wanted(self, call: Call) -> Answer:
+        """All servers of a host, once they differ from what it has seen or its time is over."""
+        host = _host(call)
+        seen = call.query.get("seen") or ""
+        left_s = _seconds(call.query.get("wait_s"))
+        feed = self._service.wanted.of(host)
+        while True:
+            mark = feed.mark
+            found = await desired_state.tell(self._service, host)
+            if found.version != seen or left_s <= 0:
+                return _json(found)
+            # another process that shares the database wakes nobody here
+            step_s = left_s if self._database.sqlite else min(LOOK_EVERY_S, left_s)
+            await feed.wait(step_s, mark)
+            left_s -= step_s
+
+    async def reported(self, call: Call) -> None:
+        """What a host has."""
+        host = _host(call)
+        try:
+            given = msgspec.json.decode(call.raw, type=HostReport)
+        except msgspec.MsgspecError as error:
+            raise bad_request(f"The report cannot be read: {error}") from None
+        if not host or len(host) > HOST_CHARS or given.capacity.memory_mb < 0:
+            raise bad_request("That is no host.")
+        async with self._hearing[
+            host
+        ]:  # a report that overtook a later one would undo what that has told
+            async with self._database.read() as db:
+                if not await observed_state.is_due(db, self._service, host, given):
+                    return
+            async with self._database.write() as db:
+                await observed_state.hear(db, self._service, host, given)
+
+    async def firmware(self, call: Call) -> Answer:
+        """What the UEFI of a server remembers, for the host that it has come to."""
+        async with self._database.read() as db:
+            row = await rows.by_id(db, servers.FIRMWARE, await _own(db, call))
+        return _json(Remembered(row["variables"] if row else b""))
+
+    async def keep_firmware(self, call: Call) -> None:
+        """The same, from the host that it is on."""
+        _host(call)  # whoever else asks is refused before anything of his is read
+        try:
+            given = msgspec.json.decode(call.raw, type=Remembered)
+        except msgspec.MsgspecError as error:
+            raise bad_request(f"That cannot be read: {error}") from None
+        async with self._database.write() as db:
+            server_id = await _own(db, call)
+            await rows.delete(db, servers.FIRMWARE, servers.FIRMWARE.c.id == server_id)
+            await rows.insert(db, servers.FIRMWARE, {"id": server_id, "variables": given.variables})
+
+    async def metadata(self, call: Call) -> Answer:
+        """What the guest behind a port is told."""
+        call.allow()
+        async with self._database.read() as db:
+            row = await self._behind(db, call)
+            disks = await servers.disks_of(db, row["id"])
+            nics = await servers.nics_of(db, row["id"])
+            addresses = await devices.addresses_of(db, self._service, nics)
+            # Clients can change the groups of a port through the Networking API.
+            groups = await self._service.networks.groups_of(
+                db, self._service.context(), list(addresses)
+            )
+        row["security_groups"] = sorted(set[str]().union(*groups.values()))
+        segments = [
+            call.variables[f"s{at}"] for at in range(METADATA_DEEP) if f"s{at}" in call.variables
+        ]
+        seed = self._service.env.random_bytes(metadata.SEED_BYTES)
+        found = metadata.answer("/".join(segments), Facts(row, disks, nics, addresses), seed)
+        if found is None:
+            raise Fault(404, "There is nothing at that path.")
+        kind = "application/json" if segments and segments[-1].endswith(".json") else "text/plain"
+        return Answer(found, headers=(("Content-Type", kind),))
+
+    async def why(self, call: Call) -> dict[str, Any]:
+        """Why a server is where it is, or nowhere."""
+        call.allow()
+        async with self._database.read() as db:
+            server = await servers.get(db, call.variables["server_id"])
+            row = await select_host.why(db, server["id"])
+            known = len(await hosts.everyone(db))
+        reasons = [] if row is None else row["reasons"]
+        return {
+            "server_id": server["id"],
+            "host": server["host"],
+            "fault": server["fault"],
+            "reasons": [dict(zip(("host", "filter", "why"), one, strict=True)) for one in reasons],
+            "host_count": known,
+        }
+
+    async def _behind(self, db: Connection, call: Call) -> Row:
+        """The server behind the port in the path. Raises Fault 404."""
+        where = tables.nic.c.port_id == call.variables["port_id"]
+        nic = await rows.first(db, tables.nic.select().where(where))
+        if nic is None:
+            raise Fault(404, "There is no server at that port.")
+        return await servers.get(db, nic["server_id"])
+
+    async def password(self, call: Call) -> Answer:
+        """The password that a guest has set; empty before, which is how Windows (cloudbase-init) learns that it may."""
+        call.allow()
+        async with self._database.read() as db:
+            row = await self._behind(db, call)
+        kind = ("Content-Type", "text/plain")
+        return Answer((row["password"] or "").encode(), headers=(kind,))
+
+    async def set_password(self, call: Call) -> Answer:
+        """Keep the password that a guest has made and encrypted; once, until its user has cleared it."""
+        call.allow()
+        if not 0 < len(call.raw) <= PASSWORD_BYTES_MAX:
+            raise bad_request(f"A password has 1 to {PASSWORD_BYTES_MAX} bytes.")
+        async with self._database.write() as db:
+            row = await self._behind(db, call)
+            if row["password"]:
+                raise conflict("The password has been set before.")
+            text = call.raw.decode("utf-8", "replace")
+            await servers.change(db, self._service, row["id"], password=text)
+        return Answer(b"", headers=(("Content-Type", "text/plain"),))
+
+
+def _host(call: Call) -> str:
+    """The host in the path, for which the caller may speak. Raises Fault 403."""
+    call.allow()
+    host = call.variables["host"]
+    if not call.identity.speaks_for(host):
+        raise forbidden("A host speaks for itself alone.")
+    return host
+
+
+async def _own(db: Connection, call: Call) -> str:
+    """The server in the path, which is on the caller's host. Raises Fault 403, 404."""
+    host, server_id = _host(call), call.variables["server_id"]
+    if (await servers.get(db, server_id))["host"] != host:
+        raise Fault(404, "That server is not on this host.")
+    return server_id
+
+
+def _seconds(text: str | None) -> float:
+    try:
+        return min(WAIT_S_MAX, max(0.0, float(text or 0)))
+    except ValueError:
+        raise bad_request("wait_s is a number of seconds.") from None
+
+
+def _json(found: HostWanted | Remembered) -> Answer:
+    return Answer(msgspec.json.encode(found), headers=(("Content-Type", "application/json"),))

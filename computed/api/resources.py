@@ -1,0 +1,52 @@
+"""Every kind of resource of the Compute API: what is in this list is served."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from computed.api.agent_rpc import HostCalls
+from computed.api.aggregates import Aggregates, ServerGroups
+from computed.api.attachments import Interfaces, VolumeAttachments
+from computed.api.events import Events
+from computed.api.flavors import Flavors
+from computed.api.instance_actions import Consoles, Facts, InstanceActions, Migrations
+from computed.api.keypairs import Keypairs
+from computed.api.proxies import ImageProxy, NetworkProxy
+from computed.api.quotas_usage import Limits, Quotas, Usage
+from computed.api.server_actions import ServerActions
+from computed.api.server_metadata import Metadata, Password, Tags
+from computed.api.servers import Servers
+from computed.api.services_hypervisors import Hypervisors, OldHosts, Services, Zones
+from computed.api.volume_proxy import VolumeProxy
+from computed.service import Service
+
+RESOURCES: tuple[Callable[[Service], Any], ...] = (
+    HostCalls,
+    Servers,
+    ServerActions,
+    Metadata,
+    Tags,
+    Password,
+    VolumeAttachments,
+    Interfaces,
+    InstanceActions,
+    Migrations,
+    Consoles,
+    Facts,
+    Flavors,
+    Keypairs,
+    Services,
+    Hypervisors,
+    OldHosts,
+    Zones,
+    Aggregates,
+    ServerGroups,
+    Quotas,
+    Limits,
+    Usage,
+    Events,
+    ImageProxy,
+    NetworkProxy,
+    VolumeProxy,
+)

@@ -1,0 +1,1 @@
+"""Validation and execution of server-create requests."""

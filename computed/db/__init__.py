@@ -1,0 +1,1 @@
+"""Database access for servers, hosts, flavors and related resources."""

@@ -1,0 +1,91 @@
+"""Consoles: what a guest has written, and tokens that open its screen or its serial line for ten minutes."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+from urllib.parse import quote
+
+import msgspec
+
+from computed.access import allowed
+from computed.contract import SCREEN, SERIAL
+from computed.db import servers
+from computed.service import Service
+from computed.tables import server as tables
+from core.api.call import Call
+from core.api.fault import Fault, bad_request, conflict
+from core.errors import NotFound, Unavailable
+from core.sql import rows
+from core.sql.rows import Row
+
+PATH = "/screen"  # where `computed.console_proxy` is served, beside the APIs
+PREFIX = "rsc1."  # by which logs know what they must not hold (core/observability/redaction.py)
+TOKEN_BYTES = 24
+LASTS_US = 600_000_000
+KINDS = {("vnc", "novnc"): SCREEN, ("serial", "serial"): SERIAL}
+OTHERS = {("vnc", "xvpvnc"), ("spice", "spice-html5"), ("rdp", "rdp-html5"), ("mks", "webmks")}
+OTHERS |= {("spice", "spice-direct")}
+
+
+async def output(service: Service, row: Row) -> str:
+    """The serial console's contents. Raises Fault 404, 409."""
+    servers.check_placed(row)
+    try:
+        found = await service.daemons.log(row["host"], row["id"])
+    except NotFound:
+        return ""
+    except Unavailable as error:
+        raise Fault(404, f"Unable to get console log of the server: {error.message}") from None
+    return found.decode("utf-8", "replace")
+
+
+def kind_of(protocol: str, name: str) -> str:
+    """Our kind of console. Raises Fault 400."""
+    kind = KINDS.get((protocol, name))
+    if kind is None:
+        shown = f"{protocol}/{name}"[:80]
+        raise bad_request(
+            f"Unavailable console type {shown}."
+            if (protocol, name) in OTHERS
+            else f"Invalid console type {shown}"
+        )
+    return kind
+
+
+async def open_console(service: Service, call: Call, protocol: str, name: str) -> str:
+    """A URL that opens a console of the server in the path. Raises Fault 400, 404, 409."""
+    kind = kind_of(protocol, name)
+    async with service.database.read() as db:
+        row = await allowed(db, call)
+        if row["vm_state"] != "active" or not row["host"]:
+            raise conflict("Instance not yet ready")
+    token = PREFIX + base64.urlsafe_b64encode(service.env.random_bytes(TOKEN_BYTES)).decode()
+    entry = {
+        "id": hashlib.sha256(token.encode()).hexdigest(),
+        "server_id": row["id"],
+        "kind": kind,
+        "host": row["host"],
+        "port": 0,
+        "identity": msgspec.to_builtins(call.identity),
+        "expires_us": service.now_us() + LASTS_US,
+    }
+    async with service.database.write() as db:
+        await rows.insert(db, tables.console, entry)
+    site = call.base.rpartition("/")[0] + PATH
+    if kind == SERIAL:
+        return f"ws{site.removeprefix('http')}/{SERIAL}?token={token}"
+    return f"{site}/vnc_lite.html?path={quote(f'{PATH}/{SCREEN}?token={token}', safe='')}"
+
+
+async def entry_of(service: Service, token: str) -> Row | None:
+    """What a token opens, on the host that the server is on now; None when it is unknown or over, nobody's (of an earlier release), or its server has gone."""
+    async with service.database.read() as db:
+        name = hashlib.sha256(token.encode()).hexdigest()
+        row = await rows.by_id(db, tables.console, name)
+        server = None if row is None else await rows.by_id(db, servers.TABLE, row["server_id"])
+    if row is None or row["expires_us"] < service.now_us() or not row["identity"]:
+        return None
+    if server is None or server["deleted_us"] or not server["host"]:
+        return None
+    return {**row, "host": server["host"]}

@@ -1,0 +1,1 @@
+"""Configuration that a guest sees: metadata, key pairs and image properties."""

@@ -1,0 +1,47 @@
+"""The passwords and the random seed on a server's config drive, encrypted in the database.
+
+The host rewrites the drive at every start, so the secrets are stored until the server is deleted.
+The credential vault encrypts each value and binds it to its server and its name.
+"""
+
+from __future__ import annotations
+
+import base64
+import logging
+
+from computed.db import servers
+from computed.service import Service
+from core.errors import Corrupt
+from core.sql.database import Connection
+from core.sql.rows import Row
+
+log = logging.getLogger("ringstack.compute")
+
+
+async def store(db: Connection, service: Service, server: Row, **passwords: str) -> None:
+    """Store `admin_pass` or `rescue_pass` and a new random seed for a server's config drive.
+
+    A server without a config drive stores neither: Nova does not serve passwords over HTTP.
+    """
+    if not server["config_drive"]:
+        return
+    stored = dict(server.get("drive_secrets") or {})
+    for name, value in {**passwords, "seed": service.env.random_bytes(32).hex()}.items():
+        sealed = service.vault.seal(_vault_name(server, name), value)
+        stored[name] = base64.b64encode(sealed).decode()
+    await servers.change(db, service, server["id"], drive_secrets=stored)
+
+
+def decrypt(service: Service, server: Row) -> dict[str, str]:
+    """Return a server's secrets by name. Omit any that do not decrypt, so that it still starts."""
+    secrets = {}
+    for name, text in (server["drive_secrets"] or {}).items():
+        try:
+            secrets[name] = service.vault.open(_vault_name(server, name), base64.b64decode(text))
+        except (Corrupt, ValueError) as error:
+            log.warning("the config drive of server %s omits %s: %s", server["id"], name, error)
+    return secrets
+
+
+def _vault_name(server: Row, name: str) -> str:
+    return f"server/{server['id']}/{name}"

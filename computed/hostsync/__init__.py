@@ -1,0 +1,1 @@
+"""Exchange of desired and observed state with the compute agents."""

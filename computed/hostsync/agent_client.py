@@ -1,0 +1,136 @@
+"""The agents of hosts as the service reaches them: over links, which prove who asks, by way of the node daemons of other machines."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+from typing import Any
+from urllib.parse import quote
+
+from computed.agent.console_relay import WAIT_S
+from computed.contract import FREEZE_TIMEOUT_S, THAW_TIMEOUT_S
+from computed.fault import said
+from core.api.client import Reply
+from core.env import Env
+from core.errors import Conflict, NotFound, Refused, Unavailable
+from core.installation import Installation
+from core.rpc.mtls import Trust
+from core.rpc.service_client import ServiceLink
+
+ASK_S = 10.0
+QUIESCE_S = FREEZE_TIMEOUT_S + THAW_TIMEOUT_S + ASK_S  # A request may queue behind the other verb.
+
+
+def check(reply: Reply, what: str) -> Any:
+    """The JSON of a success. Raises the error that the status stands for."""
+    if reply.status < 300:
+        return reply.json()
+    message = f"{what}: {said(reply.json(), f'status {reply.status}')}"
+    if reply.status == 404:
+        raise NotFound("NotFound", message)
+    if reply.status == 409:
+        raise Conflict("Conflict", message)
+    if reply.status >= 500 or reply.status in {401, 408, 429}:
+        raise Unavailable("Neighbour", message)
+    raise Refused("OverQuota" if reply.status == 413 else "Neighbour", message)
+
+
+class ConsoleLine:
+    """A console that is open at a host's agent (`computed.agent.console_relay`)."""
+
+    def __init__(self, link: ServiceLink, name: str) -> None:
+        self._link = link
+        self.path = f"/line/{name}"
+
+    async def read(self) -> bytes:
+        """What the machine says, perhaps nothing for now. Raises NotFound at its end, Unavailable."""
+        reply = await self._link.call("GET", self.path, timeout_s=ASK_S + WAIT_S)
+        if reply.status != 200:
+            check(reply, "console")
+        return reply.body
+
+    async def write(self, data: bytes) -> None:
+        """Tell the machine. Raises NotFound, Unavailable."""
+        reply = await self._link.call("POST", self.path, data, timeout_s=ASK_S)
+        if reply.status != 204:
+            check(reply, "console")
+
+
+class HostDaemons:
+    """`computed.remote.Daemons` of an installation. A host that is no node of the cluster is on this machine."""
+
+    def __init__(self, env: Env, installation: Installation) -> None:
+        config = installation.config()
+        self._env = env
+        self._installation = installation
+        self._key = installation.secrets().cluster_key
+        self._node = config.node
+        self._trust = Trust(installation.identity) if config.cluster_listen is not None else None
+
+    def _link(self, host: str) -> ServiceLink:
+        """A line for one question: they are rare, and hosts come and go."""
+        member = None if self._trust is None else self._trust.roster().member(host)
+        if member is None or host == self._node:
+            near = self._installation.host_socket(host)
+            return ServiceLink(self._env, near, self._key, host=host)
+        return ServiceLink(self._env, member.address, self._key, trust=self._trust, host=host)
+
+    async def _ask(
+        self, host: str, method: str, path: str, body: Any = None, timeout_s: float = ASK_S
+    ) -> Reply:
+        link = self._link(host)
+        try:
+            return await link.call(method, path, body, timeout_s=timeout_s)
+        finally:
+            link.close()
+
+    async def log(self, host: str, server_id: str) -> bytes:
+        """The last of a server's serial console."""
+        reply = await self._ask(host, "GET", f"/log/{quote(server_id, safe='')}")
+        if reply.status != 200:
+            check(reply, "console log")
+        return reply.body
+
+    async def diagnostics(self, host: str, server_id: str) -> dict[str, Any]:
+        """Counters of a machine."""
+        reply = await self._ask(host, "GET", f"/diagnostics/{quote(server_id, safe='')}")
+        return dict(check(reply, "diagnostics"))
+
+    async def screenshot(self, host: str, server_id: str) -> bytes:
+        """The screen as a portable pixmap."""
+        reply = await self._ask(host, "GET", f"/screenshot/{quote(server_id, safe='')}")
+        if reply.status != 200:
+            check(reply, "screenshot")
+        return reply.body
+
+    @contextlib.asynccontextmanager
+    async def console(self, host: str, server_id: str, kind: str) -> AsyncIterator[ConsoleLine]:
+        """A machine's screen or serial line, while the block runs. Raises NotFound, Unavailable."""
+        link = self._link(host)
+        try:
+            reply = await link.call("POST", f"/{kind}/{quote(server_id, safe='')}", timeout_s=ASK_S)
+            line = ConsoleLine(link, str(check(reply, "console")["line"]))
+            try:
+                yield line
+            finally:
+                with contextlib.suppress(Unavailable):  # then it closes it by itself
+                    await link.call("DELETE", line.path, timeout_s=ASK_S)
+        finally:
+            link.close()
+
+    async def set_password(self, host: str, server_id: str, user: str, password: str) -> None:
+        """Have the guest's agent set a password."""
+        told = {"user": user, "password": password}
+        path = f"/password/{quote(server_id, safe='')}"
+        check(await self._ask(host, "POST", path, told), "the guest's agent")
+
+    async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
+        """Freeze the guest's file systems under a lease."""
+        path = f"/freeze/{quote(server_id, safe='')}"
+        check(await self._ask(host, "POST", path, lease_id.encode(), QUIESCE_S), "freeze")
+
+    async def thaw(self, host: str, server_id: str, lease_id: str) -> bool:
+        """Thaw the guest, and return True if it stayed frozen under this lease."""
+        path = f"/thaw/{quote(server_id, safe='')}"
+        reply = await self._ask(host, "POST", path, lease_id.encode(), QUIESCE_S)
+        return bool(check(reply, "thaw")["stayed_frozen"])

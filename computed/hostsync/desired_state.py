@@ -1,0 +1,182 @@
+"""All that a host should have, from the rows of its servers, and the version that stands for it.
+
+What the host was told to have before, and is to have no more, is an order to remove it (`computed.hostsync.sent_state`).
+"""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import logging
+from collections.abc import Mapping
+
+import msgspec
+
+from computed.contract import ABSENT, STOPPED, Disk, Domain, HostWanted, Interface, Order, Wanted
+from computed.db import servers
+from computed.guest import drive_secrets, image_properties, metadata
+from computed.guest.metadata import Facts
+from computed.hostsync import sent_state
+from computed.jobs import devices
+from computed.service import Service
+from core.sql.database import Connection
+from core.sql.rows import Row
+
+log = logging.getLogger("ringstack.compute")
+
+SECOND_US = 1_000_000
+GIB = 1 << 30
+
+
+def disk_of(row: Row, boot_index: int) -> Disk:
+    """A disk whose way is known. Pure."""
+    data = row["connection"]
+    return Disk(
+        volume_id=row["volume_id"],
+        attachment_id=row["attachment_id"],
+        device=row["device"].removeprefix("/dev/"),
+        export=str(data.get("export", "")),
+        unix_socket=str(data.get("unix_socket") or ""),
+        host=str(data.get("host") or ""),
+        port=int(data.get("port") or 0),
+        size_bytes=row["size_gb"] * GIB,
+        read_only=bool(data.get("read_only")),
+        boot_index=boot_index,
+        bus=row["bus"],
+        kind=row["kind"],
+        tag=row["tag"] or "",
+        serial_chars=row["serial_chars"],
+    )
+
+
+def disks_of(server: Row, disks: list[Row]) -> tuple[Disk, ...]:
+    """The disks of a machine; while it is being rescued, another one is booted from. Pure."""
+    rescue_id = (server["rescue"] or {}).get("disk_id")
+    usable = [row for row in disks if row["connection"] and row["attachment_id"]]
+    if rescue_id is None:
+        usable = [row for row in usable if row["source"] != "rescue"]
+        return tuple(disk_of(row, row["boot_index"]) for row in usable)
+    first = [row for row in usable if row["id"] == rescue_id]
+    others = [row for row in usable if row["id"] != rescue_id]
+    return (*(disk_of(row, 0) for row in first), *(disk_of(row, -1) for row in others))
+
+
+def interface_of(row: Row, model: str) -> Interface:
+    """An interface whose port is known. Pure."""
+    tap = "tap" + row["port_id"][:11]
+    return Interface(row["port_id"], row["mac"], tap, row["mtu"], model, row["tag"] or "")
+
+
+def domain_of(facts: Facts) -> Domain:
+    """The machine of a server. Pure."""
+    server, disks, nics, _ = facts
+    flavor, properties = server["flavor"], server["image"].get("properties", {})
+    model = image_properties.interface_model(properties)
+    drive, copies = _deduplicate(metadata.drive_files(facts) if server["config_drive"] else {})
+    return Domain(
+        server_id=server["id"],
+        name=f"instance-{server['number']:08x}",
+        memory_mb=flavor["ram_mb"],
+        vcpus=flavor["vcpus"],
+        disks=disks_of(server, disks),
+        interfaces=tuple(interface_of(row, model) for row in nics if row["port_id"] and row["mac"]),
+        config_drive=drive,
+        machine=image_properties.machine(properties),
+        firmware="uefi" if image_properties.has_uefi(properties) else "",
+        guest_agent=image_properties.has_agent(server),
+        project_id=server["project_id"],
+        user_id=server["user_id"],
+        display_name=server["name"],
+        flavor_name=flavor["name"],
+        config_drive_copies=copies,
+        config_drive_bus=image_properties.cdrom_bus(properties),
+        local_time=image_properties.is_windows(properties),
+    )
+
+
+def _deduplicate(files: Mapping[str, bytes]) -> tuple[dict[str, str], dict[str, str]]:
+    """Split files into distinct contents (base64 by path) and copies (original path by path).
+
+    A config drive repeats the user data for each version, and hosts poll the whole desired state.
+    """
+    originals: dict[bytes, str] = {}
+    copies: dict[str, str] = {}
+    for path, data in files.items():
+        if originals.setdefault(data, path) != path:
+            copies[path] = originals[data]
+    return {path: base64.b64encode(data).decode() for data, path in originals.items()}, copies
+
+
+def lacks_root(facts: Facts) -> bool:
+    """There is no way yet to the disk that a server boots from: an action may have failed before it came to that. Pure."""
+    roots = [one for one in facts.disks if one["boot_index"] == 0]
+    return (
+        not facts.server["rescue"] and bool(roots) and not any(one["connection"] for one in roots)
+    )
+
+
+def wanted_of(facts: Facts) -> Wanted:
+    """What one server should be on its host. Pure."""
+    server = facts.server
+    if not server["present"]:
+        return Wanted(server["id"], None, ABSENT)
+    if lacks_root(facts):  # a machine that has found no disk does not look again
+        return Wanted(server["id"], domain_of(facts), STOPPED, stop_s=0)
+    orders = tuple(
+        Order(one["id"], one["kind"], one.get("argument", "")) for one in server["orders"]
+    )
+    hard = server["vm_state"] in {"rescued", "error"} or server["task_state"] == "rescuing"
+    return Wanted(
+        server["id"],
+        domain_of(facts),
+        server["power"],
+        orders,
+        stop_s=0 if hard else image_properties.stop_s(server),
+    )
+
+
+async def of_host(db: Connection, service: Service, host: str) -> HostWanted:
+    """All servers of a host. One that cannot be told keeps the others from nothing, and stays as it is."""
+    found = await servers.of_host(db, host)
+    ids = [row["id"] for row in found]
+    disks: dict[str, list[Row]] = {}
+    nics: dict[str, list[Row]] = {}
+    if ids:
+        for row in await servers.disks_of(db, *ids):
+            disks.setdefault(row["server_id"], []).append(row)
+        for row in await servers.nics_of(db, *ids):
+            nics.setdefault(row["server_id"], []).append(row)
+    # only config drives tell of subnets; other guests ask the metadata service
+    drives = [nic for row in found if row["config_drive"] for nic in nics.get(row["id"], ())]
+    addresses = await devices.addresses_of(db, service, drives) if drives else {}
+    known = await sent_state.of_host(db, host)
+    wanted: list[Wanted] = []
+    for row in found:
+        row["drive_secrets"] = drive_secrets.decrypt(service, row)
+        facts = Facts(row, disks.get(row["id"], []), nics.get(row["id"], []), addresses)
+        try:
+            wanted.append(wanted_of(facts))
+        except Exception:
+            log.exception("host %s is not told of server %s", host, row["id"])
+            known.pop(row["id"], None)  # or it would be removed
+    told_of = sent_state.with_removals(wanted, known)
+    version = hashlib.sha256(msgspec.json.encode(told_of)).hexdigest()[:32]
+    done = {row["id"]: row["seen_order"] for row in found}
+    return HostWanted(version, host, tuple(still_open(one, done) for one in told_of))
+
+
+def still_open(wanted: Wanted, done: Mapping[str, int]) -> Wanted:
+    """The same without orders that were carried out: a host that has lost its memory would do them again. Pure."""
+    left = tuple(one for one in wanted.orders if one.id > done.get(wanted.server_id, 0))
+    return wanted if left == wanted.orders else msgspec.structs.replace(wanted, orders=left)
+
+
+async def tell(service: Service, host: str) -> HostWanted:
+    """The same for the host itself: what it hears of for the first time is remembered before."""
+    async with service.database.read() as db:
+        found = await of_host(db, service, host)
+        news = await sent_state.is_new(db, found)
+    if news:
+        async with service.database.write() as db:
+            await sent_state.remember(db, service, found)
+    return found

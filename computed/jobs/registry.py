@@ -1,0 +1,15 @@
+"""All kinds of work, by the name that rows of work carry."""
+
+from __future__ import annotations
+
+from computed.jobs import build, hotplug, images, move, power, reimage, rescue_rebuild
+
+HANDLERS = {
+    **build.HANDLERS,
+    **power.HANDLERS,
+    **rescue_rebuild.HANDLERS,
+    **move.HANDLERS,
+    **images.HANDLERS,
+    **hotplug.HANDLERS,
+    **reimage.HANDLERS,
+}

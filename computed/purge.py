@@ -1,0 +1,41 @@
+"""What is forgotten in time: deleted servers with their records, and consoles' tokens that have expired.
+
+A deleted server is remembered for a month, if it is among its project's last `KEPT_MAX`: whoever makes and deletes servers all
+day long does not make lists slow for ever.
+"""
+
+from __future__ import annotations
+
+import sqlalchemy as sa
+
+from computed.db import servers
+from computed.tables import server as tables
+from core.sql import rows
+from core.sql.database import Connection
+
+KEPT_US = 30 * 86_400 * 1_000_000
+KEPT_MAX = 5000
+AT_ONCE = 1000  # in one statement
+
+
+async def forget(db: Connection, now_us: int, kept_max: int = KEPT_MAX) -> None:
+    """Remove what is old, and deleted servers of a project beyond so many."""
+    console, table = tables.console, servers.TABLE
+    await rows.delete(db, console, console.c.expires_us < now_us)
+    place = sa.func.row_number().over(
+        partition_by=table.c.project_id, order_by=table.c.deleted_us.desc()
+    )
+    gone = (
+        sa.select(table.c.id, table.c.deleted_us, place.label("place"))
+        .where(table.c.deleted_us > 0)
+        .subquery()
+    )
+    old = sa.select(gone.c.id).where(
+        (gone.c.deleted_us < now_us - KEPT_US) | (gone.c.place > kept_max)
+    )
+    every = [row["id"] for row in await rows.rows(db, old)]
+    for start in range(0, len(every), AT_ONCE):
+        ids = every[start : start + AT_ONCE]
+        await rows.delete(db, servers.ACTIONS, servers.ACTIONS.c.server_id.in_(ids))
+        await rows.delete(db, tables.verdict, tables.verdict.c.id.in_(ids))
+        await rows.delete(db, table, table.c.id.in_(ids))
