@@ -35,7 +35,7 @@ from stackd.app import (
     prepare,
     worker_of,
 )
-from stackd.cloudformation.door import signed_door
+from stackd.cloudformation.authentication import signed_door
 from stackd.containers import Containers
 from stackd.rules import RULES
 from stackd.service import Service

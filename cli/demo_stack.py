@@ -18,7 +18,7 @@ from cli.seed import IMAGE, PUBLIC
 from core.api.client import Client
 from core.errors import NotFound, Refused, RingstackError
 from core.installation import Installation
-from stackd.wanted import Design, Wanted
+from stackd.template.definition import Design, Wanted
 
 SERVERS = (1, 2)
 FACTS = {"OS::stack_name": "demo", "OS::stack_id": "", "OS::project_id": ""}

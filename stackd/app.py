@@ -11,10 +11,10 @@ from core.sql.database import migrate
 from stackd.api.configs import Configs
 from stackd.api.deployments import Deployments
 from stackd.api.discovery import Discovery
-from stackd.api.language import Language
 from stackd.api.resources import Resources
 from stackd.api.snapshots import Snapshots
 from stackd.api.stacks import Stacks
+from stackd.api.template_info import Language
 from stackd.api.view import for_readers
 from stackd.cloudformation.api import NAMESPACE, CloudFormation
 from stackd.fault import refusal

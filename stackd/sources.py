@@ -20,12 +20,12 @@ from core.http.external_client import Outside
 from core.http.ssrf import Network
 from core.sql.rows import Row
 from stackd.containers import path_of
-from stackd.environment import is_template
 from stackd.fault import TemplateFault
-from stackd.languages import parsed
 from stackd.service import Service
-from stackd.template import TEXT_BYTES_MAX, Definition, loaded
-from stackd.wanted import Wanted, received
+from stackd.template.definition import Wanted, received
+from stackd.template.environment import is_template
+from stackd.template.hot import TEXT_BYTES_MAX, Definition, loaded
+from stackd.template.languages import parsed
 
 FILES_MAX, BYTES_MAX, TIME_S = 200, 4 << 20, 30  # of all that is fetched for one request
 SCHEMES = ("http://", "https://")

@@ -6,10 +6,10 @@ from core.jobs.worker import Finish, JobHandler, LookAgain, Worker
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from stackd import stacks
-from stackd.engine import advance
+from stackd.db import stacks
+from stackd.engine.converge import advance
+from stackd.purge import forget
 from stackd.service import Service
-from stackd.tidying import forget
 
 PAUSE_S_MAX = 5.0  # between two looks at what takes long
 LOOKS_MAX = 50  # before others have their turn

@@ -23,7 +23,6 @@ from core.auth.service_token import on_behalf
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from stackd import engine, stacks
 from stackd.app import (
     PREFIX,
     QUERY_PREFIX,
@@ -32,8 +31,10 @@ from stackd.app import (
     prepare,
     worker_of,
 )
-from stackd.cloudformation.door import signed_door
+from stackd.cloudformation.authentication import signed_door
 from stackd.containers import Containers
+from stackd.db import stacks
+from stackd.engine import converge
 from stackd.rules import RULES
 from stackd.service import Service
 from tests.compute_site import PROJECTS, ComputeSite
@@ -123,7 +124,7 @@ class StackSite(ComputeSite):
         return await for_stack(self.authority, self.iam_policy, *asked)
 
     async def signer_of(self, access: str) -> tuple[str, Identity] | None:
-        """See `stackd.cloudformation.door`."""
+        """See `stackd.cloudformation.authentication`."""
         return self.signers.get(access)
 
     def aws(self, action: str, who: str = "demo", **given: Any) -> dict[str, Any]:
@@ -236,7 +237,7 @@ class StackSite(ComputeSite):
                 busy = (table.c.status == stacks.IN_PROGRESS, table.c.owner_id.is_(None))
                 roots = [row.id for row in await db.execute(table.select().where(*busy))]
             for root in roots:
-                while await engine.advance(self.stackd, root):
+                while await converge.advance(self.stackd, root):
                     pass
             return bool(roots)
 

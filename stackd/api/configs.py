@@ -12,13 +12,13 @@ from core.api.schema import Shape, array, plain_object, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from stackd import configs
-from stackd.api import hiding
-from stackd.api.finding import own
+from stackd.api import hidden_parameters
+from stackd.api.lookup import own
+from stackd.db import software_configs
 from stackd.fault import StackFault
 from stackd.service import Service
 
-TABLE = configs.TABLE
+TABLE = software_configs.TABLE
 TOP = "/v1/{project_id}/software_configs"
 GIVEN = Shape(
     {
@@ -51,7 +51,7 @@ class Configs:
                 self.create,
                 200,
                 GIVEN,
-                body_bytes_max=configs.CONFIG_BYTES_MAX,
+                body_bytes_max=software_configs.CONFIG_BYTES_MAX,
             ),
             Route("GET", one, "software_configs:show", self.show),
             Route("DELETE", one, "software_configs:delete", self.delete, 204),
@@ -72,26 +72,28 @@ class Configs:
         statement = sa.select(*columns).where(TABLE.c.project_id == call.identity.project_id)
         async with self._database.read() as db:
             held = await rows.rows(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
-        return {"software_configs": [configs.shown(row, brief=True) for row in held]}
+        return {"software_configs": [software_configs.shown(row, brief=True) for row in held]}
 
     async def create(self, call: Call) -> dict[str, Any]:
         """Keep one."""
         own(call)
-        row = configs.new_row(self._service, call.identity.project_id, call.body.get("name") or "")
+        row = software_configs.new_row(
+            self._service, call.identity.project_id, call.body.get("name") or ""
+        )
         row |= {
             name: call.body[name]
             for name in ("group", "config", "inputs", "outputs", "options")
             if name in call.body
         }
         async with self._database.write() as db:
-            await configs.insert(db, row)
-        return {"software_config": configs.shown(row)}
+            await software_configs.insert(db, row)
+        return {"software_config": software_configs.shown(row)}
 
     async def show(self, call: Call) -> dict[str, Any]:
         """One, with its text."""
         async with self._database.read() as db:
             row = await self._one(db, call)
-        return {"software_config": hiding.config(call, configs.shown(row))}
+        return {"software_config": hidden_parameters.config(call, software_configs.shown(row))}
 
     async def delete(self, call: Call) -> None:
         """Forget it."""

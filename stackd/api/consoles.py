@@ -7,12 +7,12 @@ from urllib.parse import quote
 
 from core.api.call import Call
 from core.sql.rows import Row
-from stackd.functions import attributes_in
-from stackd.kinds.kind import message_in
-from stackd.kinds.server import BASE, Server
-from stackd.kinds.table import KINDS, OUTSIDE
+from stackd.resources.base import message_in
+from stackd.resources.registry import KINDS, OUTSIDE
+from stackd.resources.server import BASE, Server
 from stackd.service import Service
-from stackd.wanted import CONSOLES, Design
+from stackd.template.definition import CONSOLES, Design
+from stackd.template.functions import attributes_in
 
 PROTOCOLS = {"novnc": "vnc", "serial": "serial"}
 

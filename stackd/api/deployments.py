@@ -12,14 +12,14 @@ from core.api.schema import Shape, nullable, plain_object, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from stackd import configs, deployments
-from stackd.api import hiding
-from stackd.api.finding import own
-from stackd.configs import time_text
+from stackd.api import hidden_parameters
+from stackd.api.lookup import own
+from stackd.db import software_configs, software_deployments
+from stackd.db.software_configs import time_text
 from stackd.fault import StackFault
 from stackd.service import Service
 
-TABLE = deployments.TABLE
+TABLE = software_deployments.TABLE
 TOP = "/v1/{project_id}/software_deployments"
 DEPLOYMENTS_MAX = 1000  # of a project
 OF_SERVER_MAX = 100  # which reads them all at once
@@ -78,7 +78,7 @@ class Deployments:
         if given.get("status") and given["status"] not in STATUSES:
             raise StackFault(400, "ValueError", f"Invalid status {given['status'][:40]}")
         if "config_id" in given:
-            found = await rows.by_id(db, configs.TABLE, given["config_id"])
+            found = await rows.by_id(db, software_configs.TABLE, given["config_id"])
             if found is None or found["project_id"] != call.identity.project_id:
                 name = given["config_id"][:80]
                 raise StackFault(404, "NotFound", f"Software config with id {name} not found")
@@ -96,15 +96,19 @@ class Deployments:
         own(call)
         async with self._database.read() as db:
             held = await self._of(db, call, call.query.get("server_id"))
-        return {"software_deployments": [hiding.deployment(call, _shown(row)) for row in held]}
+        return {
+            "software_deployments": [
+                hidden_parameters.deployment(call, _shown(row)) for row in held
+            ]
+        }
 
     async def metadata(self, call: Call) -> dict[str, Any]:
         """The configurations of a server with their values, as its agent reads them."""
         own(call)
         async with self._database.read() as db:
             held = await self._of(db, call, call.variables["server_id"])
-            told = await deployments.told_of(db, held)
-        return {"metadata": [hiding.config(call, one) for one in told]}
+            told = await software_deployments.told_of(db, held)
+        return {"metadata": [hidden_parameters.config(call, one) for one in told]}
 
     async def create(self, call: Call) -> dict[str, Any]:
         """Give a server a configuration."""
@@ -115,11 +119,11 @@ class Deployments:
         async with self._database.write() as db:
             given = await self._checked(db, call)
             given["server_id"] = call.body["server_id"]
-            row = deployments.new_row(self._service, call.identity.project_id, **given)
+            row = software_deployments.new_row(self._service, call.identity.project_id, **given)
             same = {"project_id": row["project_id"]}
-            await configs.check_room(db, TABLE, DEPLOYMENTS_MAX, **same)
+            await software_configs.check_room(db, TABLE, DEPLOYMENTS_MAX, **same)
             same["server_id"] = row["server_id"]
-            await configs.check_room(db, TABLE, OF_SERVER_MAX, **same)
+            await software_configs.check_room(db, TABLE, OF_SERVER_MAX, **same)
             await rows.insert(db, TABLE, row)
         return {"software_deployment": _shown(row)}
 
@@ -127,7 +131,7 @@ class Deployments:
         """One."""
         async with self._database.read() as db:
             row = await self._one(db, call)
-        return {"software_deployment": hiding.deployment(call, _shown(row))}
+        return {"software_deployment": hidden_parameters.deployment(call, _shown(row))}
 
     async def update(self, call: Call) -> dict[str, Any]:
         """Another configuration, or what came of this one."""

@@ -17,16 +17,17 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.fair_lock import ASKER
 from core.sql.rows import Row
-from stackd import going_back, retirement, snapshots, stacks
-from stackd.api import hiding, view
-from stackd.api.finding import found
+from stackd.admin_rights import admins_of, givers
+from stackd.api import hidden_parameters, view
+from stackd.api.lookup import found
 from stackd.api.stacks import ONE, check_rest, plainly
+from stackd.db import snapshots, stacks
+from stackd.engine import retirement, rollback
 from stackd.fault import StackFault
-from stackd.kinds import waiting
-from stackd.kinds.kind import Task
-from stackd.kinds.server import AGENT
-from stackd.kinds.table import kind_of
-from stackd.rights import admins_of, givers
+from stackd.resources import wait_conditions
+from stackd.resources.base import Task
+from stackd.resources.registry import kind_of
+from stackd.resources.server import AGENT
 from stackd.service import Service
 
 ROUNDS = {"suspend": stacks.SUSPEND, "resume": stacks.RESUME, "check": stacks.CHECK}
@@ -76,7 +77,7 @@ class Resources:
             row = await found(db, call)
             held = await self._within(db, row, depth)
             parents = await _parent_resources(db, row)
-            if call.query.flag("with_detail") and await hiding.withholds(db, call, row):
+            if call.query.flag("with_detail") and await hidden_parameters.withholds(db, call, row):
                 held = [(owner, _without_values(one)) for owner, one in held]
         known = {*OF_RESOURCES, "nested_depth", "with_detail"}
         if others := sorted({name for name, _ in call.query.fields} - known):
@@ -122,7 +123,7 @@ class Resources:
             owner, row = await self._one(db, call)
             held = await stacks.resources_of(db, owner["id"])
             parents = await _parent_resources(db, owner)
-            if await hiding.withholds(db, call, owner):
+            if await hidden_parameters.withholds(db, call, owner):
                 row = _without_values(row)
         shown = view.resource(call, owner, row, detail=True) | parents.get(owner["id"], {})
         shown["required_by"] = sorted(one["name"] for one in held if row["name"] in one["needs"])
@@ -136,9 +137,11 @@ class Resources:
             if row["properties"].get("user_data_format") == AGENT:
                 task = Task(self._service, owner, row, row["properties"])
                 told = await kind_of(row["kind"], row["name"]).read(db, task)
-                told["deployments"] = [hiding.config(call, one) for one in told["deployments"]]
-            is_withheld = await hiding.withholds(db, call, owner)
-        return {"metadata": hiding.withheld(told) if is_withheld else told}
+                told["deployments"] = [
+                    hidden_parameters.config(call, one) for one in told["deployments"]
+                ]
+            is_withheld = await hidden_parameters.withholds(db, call, owner)
+        return {"metadata": hidden_parameters.withheld(told) if is_withheld else told}
 
     async def mark(self, call: Call) -> None:
         """It is not well: the next update makes another in its place."""
@@ -196,7 +199,7 @@ class Resources:
             home = sa.select(stacks.TABLE.c.project_id)
             home = home.where(stacks.TABLE.c.id == (row["stack_id"] if row else ""))
             ASKER.set(str((await db.execute(home)).scalar()))  # guests wait for their own project
-        if row is None or not waiting.knows(row, call.variables["secret"]):
+        if row is None or not wait_conditions.knows(row, call.variables["secret"]):
             text = f"The Resource ({call.variables['resource_id'][:80]}) could not be found."
             raise StackFault(404, "EntityNotFound", text)
         return row
@@ -314,7 +317,7 @@ class Resources:
             await snapshots.end(db, self._service, row, stacks.FAILED, columns["reason"])
             return
         if "wanted" in columns:
-            await going_back.undo(db, row["id"])
+            await rollback.undo(db, row["id"])
         else:
             await self._stop_removals(db, row["id"])
         await stacks.break_off(db, self._service, row["id"])  # or those within would go on with it
@@ -388,7 +391,7 @@ async def _parent_resources(db: Connection, stack: Row) -> dict[str, Row]:
 
 
 def _without_values(row: Row) -> Row:
-    return {**row, "attributes": hiding.withheld(row["attributes"])}
+    return {**row, "attributes": hidden_parameters.withheld(row["attributes"])}
 
 
 def _number(call: Call, name: str, usual: int, most: int) -> int:

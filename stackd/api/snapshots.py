@@ -10,16 +10,18 @@ from core.api.schema import Shape, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from stackd import going_back, handover, restoration, snapshots, stacks
-from stackd.api import hiding
-from stackd.api.finding import found
+from stackd import abandon_adopt, restore
+from stackd.admin_rights import givers, is_closed
+from stackd.api import hidden_parameters
+from stackd.api.lookup import found
 from stackd.api.stacks import ONE, check_rest, check_rights, checked, plainly, take_over
 from stackd.api.view import masked
 from stackd.cloudformation.template import is_amazon
-from stackd.configs import time_text
+from stackd.db import snapshots, stacks
+from stackd.db.software_configs import time_text
+from stackd.engine import rollback
 from stackd.fault import StackFault, TemplateFault, invalid
-from stackd.kinds.server import makes_volumes
-from stackd.rights import givers, is_closed
+from stackd.resources.server import makes_volumes
 from stackd.service import Service
 
 GIVEN = Shape({"name": nullable(text(0, 255))})
@@ -65,7 +67,7 @@ class Snapshots:
         async with self._database.read() as db:
             stack, row = await self._one(db, call)
         if row["data"] and is_closed(row["data"], call.identity, stack["project_id"]):
-            told = await self._service.offload(hiding.handed_over, row["data"])
+            told = await self._service.offload(hidden_parameters.handed_over, row["data"])
             row["data"] = await self._service.offload(masked, {"wanted": row["data"]}, told)
         return {"snapshot": shown(row)}
 
@@ -94,13 +96,11 @@ class Snapshots:
             stack, row = await self._one(db, call)
             if row["status"] == stacks.IN_PROGRESS:
                 raise StackFault(409, "ActionInProgress", "The snapshot is still being taken.")
-            if row["id"] == restoration.of(stack["former"]).get("id"):
+            if row["id"] == restore.of(stack["former"]).get("id"):
                 check_rest(stack)  # a change may go back to it
-            if row["id"] == restoration.of(stack["wanted"]).get("id"):
+            if row["id"] == restore.of(stack["wanted"]).get("id"):
                 check_rest(stack)
-                await going_back.take_back(
-                    db, stack["id"], lambda new, _: restoration.is_unready(new)
-                )
+                await rollback.take_back(db, stack["id"], lambda new, _: restore.is_unready(new))
                 await snapshots.end_restoration(db, stack["id"])
             await snapshots.remove(db, self._service, stack, row)
 
@@ -112,10 +112,10 @@ class Snapshots:
         if row["status"] != stacks.COMPLETE:
             raise StackFault(400, "RestoreNotPossible", "The snapshot is not complete.")
         admins = givers(call.identity, stack["project_id"], row["data"].get("admins", ()))
-        wanted = {name: row["data"][name] for name in handover.PARTS}
+        wanted = {name: row["data"][name] for name in abandon_adopt.PARTS}
         wanted |= {name: row["data"].get(name, ()) for name in ("hiders", "secrets")}
         wanted |= {"admins": admins, "region": self._service.region}
-        wanted["restoring"] = restoration.order(row, self._service.new_id())
+        wanted["restoring"] = restore.order(row, self._service.new_id())
         try:
             await self._service.offload(checked, self._service, {**stack, "wanted": wanted})
         except TemplateFault as error:
@@ -127,7 +127,7 @@ class Snapshots:
                 text_ = "Restoring a stack when it is suspended is not supported: resume it first."
                 raise StackFault(400, "NotSupported", text_)
             await take_over(self._service, db, call, stack)
-            former = {"wanted": wanted, "former": restoration.stopped(stack["wanted"])}
+            former = {"wanted": wanted, "former": restore.stopped(stack["wanted"])}
             await self._begin(db, stack, stacks.RESTORE, **former)
         return Answer(None)
 

@@ -22,21 +22,12 @@ from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from stackd import (
-    constraints,
-    exports,
-    handover,
-    preview,
-    restoration,
-    room,
-    snapshots,
-    sources,
-    stacks,
-)
-from stackd.api import hiding, view
+from stackd import abandon_adopt, custom_constraints, quota, restore, sources
+from stackd.admin_rights import givers, is_closed
+from stackd.api import hidden_parameters, view
 from stackd.api.consoles import with_consoles
-from stackd.api.finding import found, own, whose
-from stackd.check_within import check_all
+from stackd.api.lookup import found, own, whose
+from stackd.db import exports, snapshots, stacks
 from stackd.fault import (
     MALFORMED_VALUE_ERRORS,
     StackFault,
@@ -44,14 +35,15 @@ from stackd.fault import (
     invalid,
     reraise_programming_error,
 )
-from stackd.kinds.kind import Task
-from stackd.masking import HIDDEN
-from stackd.outline import NOBODY, Room, outline
-from stackd.parameters import check_immutable
-from stackd.preview_within import check_update_supported, levels
-from stackd.rights import givers, is_closed
+from stackd.resources.base import Task
 from stackd.service import Service
-from stackd.wanted import Design, Wanted, secrets_of, without_secrets
+from stackd.template.definition import Design, Wanted, secrets_of, without_secrets
+from stackd.template.masking import HIDDEN
+from stackd.template.parameters import check_immutable
+from stackd.validation import preview
+from stackd.validation.nested import check_all
+from stackd.validation.outline import NOBODY, Room, outline
+from stackd.validation.preview_nested import check_update_supported, levels
 
 T = TypeVar("T")
 TOP = "/v1/{project_id}/stacks"
@@ -201,7 +193,7 @@ class Stacks:
     async def create(self, call: Call) -> Answer:
         """Accept a new stack."""
         try:
-            body, held = await self._offload(handover.received, call.body)
+            body, held = await self._offload(abandon_adopt.received, call.body)
         except TemplateFault as error:
             raise invalid(error) from None
         row, _ = await self._asked(call, body)
@@ -209,7 +201,7 @@ class Stacks:
             row |= {"action": stacks.ADOPT, "reason": "Stack ADOPT started"}
         async with self._database.write() as db:
             await stacks.insert(db, self._service, row)
-            await handover.take_up(db, self._service, row, held)
+            await abandon_adopt.take_up(db, self._service, row, held)
         self._service.wake()
         body = {"stack": {"id": row["id"], "links": view.links(call, row)}}
         return Answer(body, headers=(("Location", view.url(call, row)),))
@@ -265,7 +257,7 @@ class Stacks:
             wanted = await self._wanted(call, body)
             row["wanted"] = msgspec.to_builtins(wanted)
             design = await self._offload(checked, self._service, row)
-            await constraints.check(Task(self._service, row, {"data": {}}, {}), design)
+            await custom_constraints.check(Task(self._service, row, {"data": {}}, {}), design)
             row["wanted"] = await self._noted(call, wanted, design)
         except TemplateFault as error:
             raise invalid(error) from None
@@ -292,7 +284,7 @@ class Stacks:
             told = await self._outputs(call, row, design)
         shown = await self._offload(view.full, call, row, design, told)
         if is_withheld and design is not None:
-            shown["parameters"] |= hiding.withheld(design.parameters)
+            shown["parameters"] |= hidden_parameters.withheld(design.parameters)
         return {"stack": shown}
 
     async def _changed(self, call: Call, row: Row, held: list[Row]) -> _Change:
@@ -302,17 +294,21 @@ class Stacks:
         kept = row["wanted"]
         if SOURCES & body.keys() and is_closed(kept, call.identity, row["project_id"]):
             # a member's template could tell him what it is given
-            kept = await self._offload(view.masked, row, await self._offload(hiding.lent, kept))
+            kept = await self._offload(
+                view.masked, row, await self._offload(hidden_parameters.lent, kept)
+            )
         former = stacks.wanted_of(kept)
         patch = call.request.method == "PATCH" or body.get("existing")
         if not patch and not (body.get("template") or body.get("template_url")):
             raise bad_request("No template specified")
         try:
             asked = await self._wanted(call, body, former if patch else None)
-            is_same = all(getattr(asked, one) == getattr(former, one) for one in handover.PARTS)
+            is_same = all(
+                getattr(asked, one) == getattr(former, one) for one in abandon_adopt.PARTS
+            )
             # a restoration that has failed is finished by who asks for nothing else
-            left = row["wanted"] if patch and is_same else restoration.stopped(row["wanted"])
-            asked = msgspec.structs.replace(asked, restoring=restoration.of(left))
+            left = row["wanted"] if patch and is_same else restore.stopped(row["wanted"])
+            asked = msgspec.structs.replace(asked, restoring=restore.of(left))
             wanted = {**row, "wanted": msgspec.to_builtins(asked)}
             design = await self._offload(checked, self._service, wanted)
             if (before := await self._offload(view.designed, row)) is not None:
@@ -323,7 +319,7 @@ class Stacks:
                 {"data": {}},
                 {},
             )
-            await constraints.check(task, design, before.parameters if before else None)
+            await custom_constraints.check(task, design, before.parameters if before else None)
             design.afresh(design.evaluate)
             await self._offload(preview.changes, design, held)  # for what it refuses
             exported = await self._offload(design.exported)
@@ -339,7 +335,7 @@ class Stacks:
             row = await found(db, call)
             held = await stacks.resources_of(db, row["id"])
             keeper = await _keeper(self._service, db, call, row)
-            is_withheld = await hiding.withholds(db, call, row)
+            is_withheld = await hidden_parameters.withholds(db, call, row)
         if row["deleted_us"]:
             raise stacks.absent(row["id"])
         change = await self._changed(call, row, held)
@@ -355,7 +351,7 @@ class Stacks:
                 told[what] += [one | place for one in several]
         for one in itertools.chain(*told.values()) if is_withheld else ():
             if "properties" in one:
-                one["properties"] = hiding.withheld(one["properties"])
+                one["properties"] = hidden_parameters.withheld(one["properties"])
         return {"resource_changes": told}
 
     async def update(self, call: Call) -> Answer:
@@ -376,7 +372,7 @@ class Stacks:
             before, row = row, await found(db, call)
             is_changed = _check_change(row)
             former = row["former"] if is_changed and row["former"] else row["wanted"]
-            is_other = restoration.of(row["wanted"]) != restoration.of(before["wanted"])
+            is_other = restore.of(row["wanted"]) != restore.of(before["wanted"])
             if row["revision"] != before["revision"] or is_other:
                 raise StackFault(409, "ActionInProgress", f"Stack {row['name']} was just changed.")
             await exports.check_free(db, row, change.exported)
@@ -385,7 +381,7 @@ class Stacks:
             action = stacks.CREATE if is_new else stacks.UPDATE
             columns: Row = {
                 "wanted": change.wanted,
-                "former": None if is_new else restoration.stopped(former),
+                "former": None if is_new else restore.stopped(former),
                 "action": action,
                 "status": stacks.IN_PROGRESS,
                 "reason": f"Stack {action} started",
@@ -399,9 +395,9 @@ class Stacks:
                 columns["timeout_min"] = body["timeout_mins"]
             if body.get("disable_rollback") is not None:
                 columns["disable_rollback"] = body["disable_rollback"]
-            grown_bytes = room.size_of(change.wanted) - row["brief"].get("bytes", 0)
+            grown_bytes = quota.size_of(change.wanted) - row["brief"].get("bytes", 0)
             if grown_bytes > 0:
-                await room.check(db, row["project_id"], grown_bytes)
+                await quota.check(db, row["project_id"], grown_bytes)
             await take_over(self._service, db, call, row)
             await stacks.go_on(
                 db, self._service, await stacks.change(db, self._service, row, **columns)
@@ -437,11 +433,11 @@ class Stacks:
         """All that another cloud, or another stack, needs to take it up."""
         async with self._database.read() as db:
             row = await found(db, call)
-            told = await handover.told(db, row)
-            is_withheld = await hiding.is_made_of_hidden(db, call, row)
+            told = await abandon_adopt.told(db, row)
+            is_withheld = await hidden_parameters.is_made_of_hidden(db, call, row)
         told = await self._offload(_open, call, row, told)
         parts = ("template", "environment") if is_withheld else ()
-        return told | {part: hiding.withheld(told[part]) for part in parts}
+        return told | {part: hidden_parameters.withheld(told[part]) for part in parts}
 
     async def abandon(self, call: Call) -> Row:
         """The same, and the stack is no more; what it stood for stays."""
@@ -453,15 +449,15 @@ class Stacks:
                 text_ = f"{row['name']} is within a stack: abandon that"
                 raise StackFault(409, "ActionInProgress", text_)
             await exports.check_free(db, row)
-            told = await handover.told(db, row)
-            await handover.give_up(db, self._service, row)
+            told = await abandon_adopt.told(db, row)
+            await abandon_adopt.give_up(db, self._service, row)
         return await self._offload(_open, call, row, told)
 
     async def template(self, call: Call) -> Any:
         """Its template."""
         async with self._database.read() as db:
             row = await found(db, call)
-            told = await hiding.template(db, call, row)
+            told = await hidden_parameters.template(db, call, row)
         return await self._offload(view.masked, row, told)
 
     async def environment(self, call: Call) -> dict[str, Any]:
@@ -471,9 +467,14 @@ class Stacks:
         design = await self._offload(view.designed, row)
         hidden = {*told["parameters"], *told["parameter_defaults"]}
         if design is not None and not is_withheld:
-            others = hidden - design.parameters.keys() if hiding.only_reads(call) else set()
+            others = (
+                hidden - design.parameters.keys() if hidden_parameters.only_reads(call) else set()
+            )
             if is_closed(row["wanted"], call.identity, row["project_id"]):
-                others = {*others, *await self._offload(hiding.hidden_within, row["wanted"])}
+                others = {
+                    *others,
+                    *await self._offload(hidden_parameters.hidden_within, row["wanted"]),
+                }
             hidden = view.hidden_in(design).union(others)
         for part in ("parameters", "parameter_defaults"):
             told[part] = {
@@ -484,15 +485,15 @@ class Stacks:
     async def files(self, call: Call) -> dict[str, str]:
         """Its files."""
         files = dict((await self._row(call))["wanted"]["files"])
-        if hiding.only_reads(call):
-            return await self._offload(hiding.files_without_defaults, files)
+        if hidden_parameters.only_reads(call):
+            return await self._offload(hidden_parameters.files_without_defaults, files)
         return files
 
     async def _given(self, call: Call) -> tuple[Row, bool]:
         """A stack, and whether what it was given is withheld."""
         async with self._database.read() as db:
             row = await found(db, call)
-            return row, await hiding.is_made_of_hidden(db, call, row)
+            return row, await hidden_parameters.is_made_of_hidden(db, call, row)
 
     async def _row(self, call: Call) -> Row:
         async with self._database.read() as db:
@@ -510,7 +511,9 @@ class Stacks:
             held = await stacks.resources_of(db, row["id"])
         held = await with_consoles(self._service, call, design, held)
         told = await self._offload(stacks.outputs_of, design, held)
-        if hiding.only_reads(call) or is_closed(row["wanted"], call.identity, row["project_id"]):
+        if hidden_parameters.only_reads(call) or is_closed(
+            row["wanted"], call.identity, row["project_id"]
+        ):
             # the author of a template within does not know what is hidden around it
             values = await self._offload(view.masked, row, list(told.values.values()))
             return told._replace(values=dict(zip(told.values, values, strict=True)))
@@ -545,7 +548,7 @@ def noted(wanted: Wanted, design: Design) -> Row:
 def _open(call: Call, row: Row, told: Row) -> Row:
     """What a stack's whole tells to who asks."""
     is_whole = not is_closed(row["wanted"], call.identity, row["project_id"])
-    return told if is_whole else view.masked(row, hiding.handed_over(told))
+    return told if is_whole else view.masked(row, hidden_parameters.handed_over(told))
 
 
 def checked(service: Service, row: Row) -> Design:

@@ -13,18 +13,19 @@ from core.api.call import Answer, Call
 from core.api.route import Handler
 from core.sql import rows
 from core.sql.rows import Row
-from stackd import masking, stacks
-from stackd.configs import time_text
+from stackd.db import stacks
+from stackd.db.software_configs import time_text
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
-from stackd.kinds.amazon_user import ACCESS_KEY
-from stackd.kinds.kind import own_name
-from stackd.kinds.nested import Nested
-from stackd.kinds.table import kind_of
-from stackd.masking import HIDDEN
-from stackd.preview import Changes
+from stackd.resources.amazon_user import ACCESS_KEY
+from stackd.resources.base import own_name
+from stackd.resources.nested import Nested
+from stackd.resources.registry import kind_of
 from stackd.service import Service
-from stackd.template import Output
-from stackd.wanted import Design
+from stackd.template import masking
+from stackd.template.definition import Design
+from stackd.template.hot import Output
+from stackd.template.masking import HIDDEN
+from stackd.validation.preview import Changes
 
 SIGNAL = r"rsw1\.[\w=-]+"
 

@@ -20,18 +20,19 @@ from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from stackd import exports, preview, stacks
-from stackd.api import hiding
+from stackd.admin_rights import givers, is_closed
+from stackd.api import hidden_parameters
 from stackd.api.view import designed, masked, text_of, told
 from stackd.cloudformation import change_sets, view
 from stackd.cloudformation.names import change_set_arn, id_in
-from stackd.expressions import Expressions
+from stackd.db import exports, stacks
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
-from stackd.languages import parsed
-from stackd.rights import givers, is_closed
 from stackd.service import Service
-from stackd.template import loaded
-from stackd.wanted import Design, Wanted, received, without_hidden
+from stackd.template.definition import Design, Wanted, received, without_hidden
+from stackd.template.hot import loaded
+from stackd.template.languages import parsed
+from stackd.template.yaql_client import Expressions
+from stackd.validation import preview
 
 NATIVE = "/orchestration/v1"
 FORM_BYTES_MAX = 2 << 20
@@ -306,7 +307,7 @@ class CloudFormation:
             if row is None:
                 return None
             held = await stacks.resources_of(db, stack_id)
-            is_withheld = await hiding.is_made_of_hidden(db, call, row)
+            is_withheld = await hidden_parameters.is_made_of_hidden(db, call, row)
         shown = await self._offload(_shown, row, held, self._region)
         if is_withheld and "Parameters" in shown:
             for one in shown["Parameters"]:
@@ -342,8 +343,10 @@ class CloudFormation:
         async with self._database.read() as db:
             owner = await self._stack(db, call, name)
             held = await stacks.resources_of(db, owner["id"])
-            if await hiding.withholds(db, call, owner):
-                held = [{**row, "metadata": hiding.withheld(row["metadata"])} for row in held]
+            if await hidden_parameters.withholds(db, call, owner):
+                held = [
+                    {**row, "metadata": hidden_parameters.withheld(row["metadata"])} for row in held
+                ]
         return owner, [row for row in held if not row["replaced"]]
 
     async def resources(self, call: Call, given: Given) -> Given:
@@ -395,7 +398,7 @@ class CloudFormation:
             stack_id = None
             if given.get("StackName"):
                 row = await self._stack(db, call, given["StackName"])
-                found: Any = await hiding.template(db, call, row)
+                found: Any = await hidden_parameters.template(db, call, row)
                 stack_id = row["id"]
             if given.get("ChangeSetName"):
                 one = await change_sets.get(db, given["ChangeSetName"], stack_id)
@@ -405,9 +408,9 @@ class CloudFormation:
                 raise invalid("StackName is missing")
         if not given.get("ChangeSetName"):
             found = await self._offload(masked, row, found)
-        elif hiding.only_reads(call):
+        elif hidden_parameters.only_reads(call):
             raw = await self._offload(loaded, found) if isinstance(found, str) else found
-            found = found if (shown := hiding.without_defaults(raw)) == raw else shown
+            found = found if (shown := hidden_parameters.without_defaults(raw)) == raw else shown
         text = found if isinstance(found, str) else msgspec.json.encode(found).decode()
         return {"TemplateBody": text, "StagesAvailable": ["Original", "Processed"]}
 
@@ -416,7 +419,7 @@ class CloudFormation:
         if given.get("StackName"):
             async with self._database.read() as db:
                 row = await self._stack(db, call, given["StackName"])
-                if await hiding.is_made_of_hidden(db, call, row):
+                if await hidden_parameters.is_made_of_hidden(db, call, row):
                     text = f"the template of {row['name']} may be made of hidden parameters"
                     raise QueryFault("AccessDenied", text, 403)
             raw = row["wanted"]["template"]

@@ -10,7 +10,7 @@ from core.api.query_protocol import QueryFault
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from stackd import room
+from stackd import quota
 from stackd.cloudformation.names import id_in
 from stackd.service import Service
 from stackd.tables import change_set
@@ -50,8 +50,8 @@ async def insert(
         raise QueryFault("AlreadyExistsException", text)
     if len(held) >= SETS_MAX:
         raise QueryFault("LimitExceededException", f"a stack has {SETS_MAX} change sets at most")
-    size_bytes = room.size_of([request, changes])
-    await room.check(db, stack["project_id"], size_bytes)
+    size_bytes = quota.size_of([request, changes])
+    await quota.check(db, stack["project_id"], size_bytes)
     row = {
         "id": service.new_id(),
         "stack_id": stack["id"],

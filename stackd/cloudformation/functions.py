@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from stackd.fault import TemplateFault
-from stackd.functions import (
+from stackd.template.functions import (
     NOTHING,
     UNKNOWN,
     Dialect,
@@ -25,7 +25,7 @@ from stackd.functions import (
     has_unknown,
     replaced,
 )
-from stackd.template import measure
+from stackd.template.hot import measure
 
 VARIABLE = re.compile(r"\$\{(!?)([^{}]*)\}")
 NO_VALUE = "AWS::NoValue"

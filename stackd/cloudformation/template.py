@@ -10,7 +10,15 @@ from collections.abc import Mapping
 from typing import Any
 
 from stackd.fault import TemplateFault
-from stackd.template import POLICIES, Definition, Output, Template, check_needs, nearest, section
+from stackd.template.hot import (
+    POLICIES,
+    Definition,
+    Output,
+    Template,
+    check_needs,
+    nearest,
+    section,
+)
 
 AMAZON, HEAT = "AWSTemplateFormatVersion", "HeatTemplateFormatVersion"
 VERSIONS = {AMAZON: "2010-09-09", HEAT: "2012-12-12"}

@@ -9,12 +9,12 @@ import msgspec
 import sqlalchemy as sa
 
 from core.sql.rows import Row
-from stackd import stacks
 from stackd.api import view
 from stackd.cloudformation.names import change_set_arn, stack_arn
-from stackd.configs import time_text
-from stackd.template import Template
-from stackd.wanted import Design
+from stackd.db import stacks
+from stackd.db.software_configs import time_text
+from stackd.template.definition import Design
+from stackd.template.hot import Template
 
 OWN_TYPE = "AWS::CloudFormation::Stack"
 HIDDEN = "****"

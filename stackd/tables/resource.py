@@ -1,7 +1,7 @@
 """Resources of stacks: what each stands for in another service (`physical_id`), and the properties that it was made with.
 
 `revision` is that of its stack for which it was last looked at; `replaced`: another one has taken its name, and it goes when nothing needs it.
-A nested stack also sets `replaced` on the resources that it dropped (see `stackd.retirement`).
+A nested stack also sets `replaced` on the resources that it dropped (see `stackd.engine.retirement`).
 `needs` are names of resources that must be there before it and go after it. `data` is its type's own.
 """
 

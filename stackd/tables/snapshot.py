@@ -1,4 +1,4 @@
-"""Snapshots of stacks: what each told when it was taken (`stackd.handover`), with images and backups of what it stood for."""
+"""Snapshots of stacks: what each told when it was taken (`stackd.abandon_adopt`), with images and backups of what it stood for."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """Stacks. `action` and `status` are Heat's; `revision` grows with each change of what is wanted.
 
-`wanted` is the template with its environment and files (`stackd.wanted`), `former` what it was before the last update, to go back to.
+`wanted` is the template with its environment and files (`stackd.template.definition`), `former` what it was before the last update, to go back to.
 `brief` is what is asked of many stacks at once: the description of `wanted`, the names that it imports, and whether it has ever had hidden parameters.
 A nested stack has `owner_id`, the stack that it is a resource of, and is worked on by the job of its `root_id`.
 """

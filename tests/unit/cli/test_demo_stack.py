@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from cli.demo_stack import FACTS, drawing, template
-from stackd.kinds.table import properties_of
-from stackd.wanted import Design, Wanted
+from stackd.resources.registry import properties_of
+from stackd.template.definition import Design, Wanted
 
 
 def test_the_template_is_one() -> None:

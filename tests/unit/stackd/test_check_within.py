@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from stackd import check_within
-from stackd.template import loaded
+from stackd.template.hot import loaded
+from stackd.validation import nested
 from tests.compute_site import IMAGE, NETWORK
 from tests.stack_site import StackSite, for_test, resource, template_of
 
@@ -143,7 +143,7 @@ def test_only_so_many_stacks_are_looked_into(site: StackSite) -> None:
     for level in range(4):
         several = {f"r{at}": resource(f"{level + 1}.yaml") for at in range(50)}
         files[f"{level}.yaml"] = json.dumps(template_of(**several))
-    assert check_within.STACKS_MAX < 50**2
+    assert nested.STACKS_MAX < 50**2
     for last, status in (("no.yaml", 400), ("typo.yaml", 201)):
         template = template_of(a=resource("0.yaml"), z=resource(last))
         asked = {"stack_name": "one", "template": template, "files": files}

@@ -20,10 +20,10 @@ from core.errors import Refused
 from core.http.server import Request
 from stackd.cloudformation.api import CloudFormation
 from stackd.fault import TemplateFault
-from stackd.functions import UNKNOWN
-from stackd.kinds.amazon_compute import fitting
-from stackd.template import loaded
-from stackd.wanted import Design, Wanted
+from stackd.resources.amazon_compute import fitting
+from stackd.template.definition import Design, Wanted
+from stackd.template.functions import UNKNOWN
+from stackd.template.hot import loaded
 from tests.compute_site import IMAGE, PROJECTS
 from tests.stack_site import StackSite, store_template
 

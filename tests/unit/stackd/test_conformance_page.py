@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from core.api.route import PUBLIC
-from stackd.kinds.table import KINDS
+from stackd.resources.registry import KINDS
 from tests.stack_site import StackSite
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-orchestration.md"

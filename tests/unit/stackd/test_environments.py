@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from stackd.fault import TemplateFault
-from stackd.wanted import received
+from stackd.template.definition import received
 from tests.compute_site import IMAGE
 from tests.stack_site import StackSite, for_test, resource, template_of
 

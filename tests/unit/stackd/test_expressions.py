@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from stackd.expressions import PROCESS, Expressions
 from stackd.fault import TemplateFault
+from stackd.template.yaql_client import PROCESS, Expressions
 from tests.stack_site import StackSite, for_test, template_of
 
 

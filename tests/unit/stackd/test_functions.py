@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from stackd.expressions import Expressions
 from stackd.fault import TemplateFault
-from stackd.functions import UNKNOWN
-from stackd.wanted import Design, Wanted
+from stackd.template.definition import Design, Wanted
+from stackd.template.functions import UNKNOWN
+from stackd.template.yaql_client import Expressions
 
 CASES = json.loads(Path(__file__).with_name("functions.json").read_text())
 

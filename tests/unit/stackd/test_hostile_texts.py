@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from stackd.fault import TemplateFault
-from stackd.template import loaded
+from stackd.template.hot import loaded
 from tests.stack_site import StackSite, resource, template_of
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from stackd import engine
+from stackd.engine import converge
 from tests.stack_site import StackSite, for_test, resource, template_of
 
 GROUP = "OS::Heat::ResourceGroup"
@@ -20,7 +20,7 @@ def chain(value: str, count: int = 30) -> dict[str, Any]:
 def looks(site: StackSite) -> int:
     """How many it takes until the stack rests."""
     root, count = site.row()["id"], 0
-    while site.run(engine.advance(site.stackd, root)):
+    while site.run(converge.advance(site.stackd, root)):
         count += 1
     assert site.row()["status"] == "COMPLETE"
     return count

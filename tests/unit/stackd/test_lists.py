@@ -7,8 +7,8 @@ from typing import Any
 import sqlalchemy as sa
 
 from core.sql import rows
-from stackd import stacks
-from stackd.tidying import KEPT_US, forget
+from stackd.db import stacks
+from stackd.purge import KEPT_US, forget
 from tests.stack_site import StackSite, for_test, template_of
 
 

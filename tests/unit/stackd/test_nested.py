@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from stackd import stacks
+from stackd.db import stacks
 from tests.stack_site import StackSite, for_test, resource, slow, template_of
 
 

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from stackd.environment import Environment
 from stackd.fault import TemplateFault
-from stackd.languages import parsed
-from stackd.parameters import checked, converted
-from stackd.wanted import Design, Wanted
+from stackd.template.definition import Design, Wanted
+from stackd.template.environment import Environment
+from stackd.template.languages import parsed
+from stackd.template.parameters import checked, converted
 
 HOT = {"heat_template_version": "2018-08-31"}
 

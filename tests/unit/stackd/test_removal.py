@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from core.sql import rows
-from stackd.engine import Change
-from stackd.stacks import RESOURCES
+from stackd.db.stacks import RESOURCES
+from stackd.engine.converge import Change
 from tests.stack_site import StackSite, for_test, resource, slow, template_of
 
 

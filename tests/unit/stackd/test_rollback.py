@@ -8,7 +8,7 @@ import pytest
 
 from core.sql import rows
 from core.sql.rows import Row
-from stackd import stacks
+from stackd.db import stacks
 from tests.compute_site import IMAGE, NETWORK
 from tests.stack_site import StackSite, for_test, resource, slow, template_of
 

@@ -6,7 +6,7 @@ import json
 
 import pytest
 
-from stackd import room
+from stackd import quota
 from tests.stack_site import StackSite, for_test, resource, template_of
 
 
@@ -14,7 +14,7 @@ def test_templates_have_so_much_room_and_no_more(
     site: StackSite, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However they are kept: in stacks, changes, snapshots, change sets. What goes makes room."""
-    monkeypatch.setattr(room, "ROOM_BYTES", 20_000)
+    monkeypatch.setattr(quota, "ROOM_BYTES", 20_000)
     template, files = template_of(one=for_test()), {"long": "x" * 6000}
     body = {"template": template, "files": files}
     site.make(template, files=files)
@@ -40,7 +40,7 @@ def test_templates_have_so_much_room_and_no_more(
 def test_stacks_within_take_room_for_what_each_gets_from_around_it(
     site: StackSite, monkeypatch: pytest.MonkeyPatch, *, is_later: bool
 ) -> None:
-    monkeypatch.setattr(room, "ROOM_BYTES", 200_000)
+    monkeypatch.setattr(quota, "ROOM_BYTES", 200_000)
     group = resource("OS::Heat::ResourceGroup", count=10, resource_def=resource("in.yaml"))
     template, files = template_of(group=group), {"in.yaml": json.dumps(template_of())}
     if is_later:

@@ -10,10 +10,10 @@ import pytest
 
 from authd.credential.access_keys import holder_of
 from core.sql import rows
+from stackd.db.stacks import RESOURCES
 from stackd.fault import TemplateFault
-from stackd.functions import UNKNOWN
-from stackd.kinds.table import KINDS
-from stackd.stacks import RESOURCES
+from stackd.resources.registry import KINDS
+from stackd.template.functions import UNKNOWN
 from tests.compute_site import IMAGE, NETWORK, PROJECTS
 from tests.stack_site import StackSite, ask, resource, template_of
 

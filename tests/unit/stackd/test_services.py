@@ -5,9 +5,9 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-from stackd.guest_text import as_script
-from stackd.kinds.table import KINDS
-from stackd.wanted import CONSOLES
+from stackd.resources.registry import KINDS
+from stackd.template.definition import CONSOLES
+from stackd.template.user_data import as_script
 from tests.compute_site import IMAGE, NETWORK
 from tests.stack_site import StackSite, for_test, resource, template_of
 

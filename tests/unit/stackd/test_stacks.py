@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from core.sql import rows
-from stackd import stacks
+from stackd.db import stacks
 from tests.compute_site import IMAGE
 from tests.stack_site import StackSite, for_test, resource, template_of
 

@@ -6,10 +6,10 @@ from typing import Any
 
 import pytest
 
-from stackd.environment import Environment
 from stackd.fault import TemplateFault
-from stackd.structure import LARGE_RESOURCES
-from stackd.wanted import Design, Wanted
+from stackd.template.definition import Design, Wanted
+from stackd.template.environment import Environment
+from stackd.template.structure import LARGE_RESOURCES
 from tests.stack_site import resource, template_of
 
 VALUE = "OS::Heat::Value"

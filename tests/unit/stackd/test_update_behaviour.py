@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
-from stackd.kinds.kind import IN_PLACE, REPLACE, UNSUPPORTED
-from stackd.kinds.references import COLLECTIONS
-from stackd.kinds.table import EXTERNAL, KINDS, is_same_type
+from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED
+from stackd.resources.references import COLLECTIONS
+from stackd.resources.registry import EXTERNAL, KINDS, is_same_type
 from tests.compute_site import IMAGE, NETWORK
 from tests.stack_site import StackSite, ask, for_test, resource, template_of
 from tests.unit.stackd.test_going_back import around

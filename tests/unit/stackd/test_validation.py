@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from stackd.kinds import absent
-from stackd.kinds.table import KINDS
+from stackd.resources import unsupported
+from stackd.resources.registry import KINDS
 from tests.stack_site import StackSite, for_test, resource, template_of
 
 IGNORING = "/validate?ignore_errors=99001"  # as the examples of heat-templates are judged
@@ -70,7 +70,7 @@ def test_amazons_validation_has_no_warnings_and_refuses(site: StackSite) -> None
 
 
 def test_no_type_is_both_here_and_absent() -> None:
-    assert not KINDS.keys() & {*absent.SERVICES, *absent.OTHERS}
+    assert not KINDS.keys() & {*unsupported.SERVICES, *unsupported.OTHERS}
 
 
 def test_all_that_a_parameter_says_is_told(site: StackSite) -> None:

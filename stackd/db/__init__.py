@@ -1,0 +1,1 @@
+"""Database access for stacks, resources, events and software deployments."""

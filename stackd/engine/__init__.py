@@ -1,0 +1,1 @@
+"""The engine that reconciles stacks with their definitions."""

@@ -1,0 +1,899 @@
+"""Makes stacks what they are to be, one look after the other.
+
+A look reads where everything is, sees after what has begun, and begins what can begin. Whatever it begins is written in one transaction with
+the thing that it stands for, so there is nothing to search for after a crash: the next look goes on from the rows.
+
+Reading a stack costs as much as the stack is large, so a look goes on, wave after wave, while what it has begun is done at once.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import graphlib
+import logging
+from collections import Counter, defaultdict
+from collections.abc import AsyncIterator, Iterable, Mapping
+from typing import Any
+
+import sqlalchemy as sa
+
+from core.errors import Conflict, NotFound, Refused, Unavailable
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
+from stackd import abandon_adopt, restore
+from stackd.admin_rights import admins_of
+from stackd.cloudformation import change_sets
+from stackd.db import exports, snapshots, stacks
+from stackd.db.stacks import (
+    ADOPT,
+    CHECK,
+    COMPLETE,
+    CREATE,
+    DELETE,
+    FAILED,
+    FORMER_NEEDS,
+    IN_PROGRESS,
+    INIT,
+    NEEDS_UPDATE,
+    REJECTED,
+    RELEASED,
+    RESOURCES,
+    ROLLBACK,
+    ROUNDS,
+    SNAPSHOT,
+    UNTOUCHED,
+    UPDATE,
+)
+from stackd.engine import retirement, rollback
+from stackd.engine.reconcile_pass import Look, failure
+from stackd.engine.stack_actions import Round, drift, is_there
+from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
+from stackd.purge import remembered
+from stackd.resources import ignored_changes, references
+from stackd.resources.base import IN_PLACE, Kind, NeedsAdmin, Task
+from stackd.resources.nested import Nested
+from stackd.resources.registry import (
+    UnsupportedUpdate,
+    check_external,
+    check_supported,
+    fate,
+    is_broken,
+    kind_of,
+    properties_of,
+)
+from stackd.restore import MARK
+from stackd.service import Service
+from stackd.template.definition import Design
+from stackd.template.functions import UNKNOWN
+from stackd.template.hot import RESOURCES_MAX, Definition
+from stackd.template.yaql_client import Expressions
+
+log = logging.getLogger("ringstack.stacks")
+
+ROWS_MAX = 2 * RESOURCES_MAX  # what is replaced is there until all that is new is
+CLEAN_UP = "CLEAN_UP"  # In-memory action of a nested stack that has retired resources to delete.
+TOO_MANY = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
+
+
+LOOKS: Mapping[str, type[Look]] = dict.fromkeys(ROUNDS, Round)
+
+
+async def advance(service: Service, root_id: str) -> bool | None:
+    """Look once at a stack and all within it: whether anything was done; None when nothing is left to do."""
+    table = stacks.TABLE
+    at_it = (table.c.root_id == root_id, table.c.status == IN_PROGRESS, table.c.deleted_us == 0)
+    async with service.database.read() as db:
+        busy = await rows.rows(
+            db, sa.select(table).where(*at_it).order_by(table.c.created_us, table.c.id)
+        )
+    root = next((row for row in busy if row["id"] == root_id), None)
+    if root is None:
+        return None
+    done = False
+    for one in reversed(busy):  # the innermost first
+        row = stacks.with_files(one, root["wanted"]["files"])
+        done |= await LOOKS.get(row["action"], Change)(service, row).at_all()
+    return done
+
+
+class Change(Look):
+    """Towards what a stack is to be: made, updated, taken back or removed."""
+
+    def __init__(self, service: Service, stack: Row) -> None:
+        super().__init__(service, stack)
+        self._retired = defaultdict[str, list[Row]](list)  # By resource name, oldest first.
+
+    async def act(self, held: list[Row]) -> None:
+        """See after what has begun, then begin what can begin."""
+        for row in held:
+            if row["status"] == IN_PROGRESS and not await self._follow(row):
+                return
+        held = [row for row in held if row["action"] != "GONE"]
+        if self._stack["action"] == DELETE or self._goes_back_to_nothing():
+            if await self._remove(held):
+                await self._end_removal()
+        else:
+            await self._converge(held)
+
+    async def _follow(self, row: Row) -> bool:
+        """See after a resource; whether the look goes on, which it does not when a removal has failed."""
+        await self._see_after(row)
+        if row["action"] == DELETE and row["status"] == IN_PROGRESS and self._is_late():
+            await self._settle(row, status=FAILED, reason="its removal does not end")
+        if row["action"] == DELETE and row["status"] == FAILED:
+            await self._conclude(FAILED, failure(DELETE, row, row["reason"]))
+            return False
+        return True
+
+    def _goes_back_to_nothing(self) -> bool:
+        return bool(self._stack["action"] == ROLLBACK and self._stack["former"] is None)
+
+    # -- towards what is wanted ----------------------------------------------------------------
+
+    async def _converge(self, held: list[Row]) -> None:
+        design = await self.offload(stacks.design_of, self._stack)
+        revision = self._stack["revision"]
+        current = {row["name"]: row for row in held if not row["replaced"]}
+        for row in held:
+            if row["replaced"]:
+                self._retired[row["name"]].append(row)
+        failed = _failures(current.values(), revision)
+        if failed or self._is_late():
+            if self._is_late() or not any(_is_at_it(row, 0) for row in held):
+                await self._fail(failed)
+            return
+        settled = {name for name, row in current.items() if _is_settled(row, revision)}
+        design.know(current[name] for name in settled)
+        if not design.resources.keys() <= settled:
+            if not design.resources.keys() <= current.keys():
+                await self._check_size(design)
+            await self._in_waves(design, current, settled)
+            return
+        dropped = [row for name, row in current.items() if name not in design.resources]
+        if self._stack["owner_id"] is not None:
+            # A parent can still fail and roll back, so only the root stack deletes data.
+            if not await self._remove(_unused_associations(dropped, held)):
+                return
+            if dropped := [row for row in dropped if row["action"] != "GONE"]:
+                async with self.writing() as db:
+                    await retirement.retire(db, dropped)
+        elif not await self._clean_up(held, {row["name"] for row in dropped}):
+            return
+        await self._tell_again(design, current)
+        await self._complete(design)
+
+    async def _clean_up(self, resources: list[Row], dropped: set[str]) -> bool:
+        """Delete retired and `dropped` resources, including those of nested stacks.
+
+        A nested stack takes part in the dependency order as a single resource. Returns True once
+        nothing is left to delete.
+        """
+        async with self._service.database.read() as db:
+            pending = await retirement.stacks_to_clean_up(db, self._stack["id"])
+        leaving = []
+        for row in resources:
+            if row["replaced"] or row["name"] in dropped:
+                if not self.survives_rollback(row):
+                    leaving.append(row)
+            elif isinstance(kind_of(row["kind"], row["name"]), Nested) and (
+                row["physical_id"] in pending or FORMER_NEEDS in row["data"]
+            ):
+                leaving.append({**row, "action": CLEAN_UP})
+        return await self._remove(leaving)
+
+    async def _clean_up_nested(self, row: Row) -> bool:
+        """Advance the cleanup of one nested stack. Return False if the cleanup has failed."""
+        async with self._service.database.read() as db:
+            nested = await stacks.get(db, row["physical_id"])
+            resources = await stacks.resources_of(db, nested["id"])
+        nested = stacks.with_files(nested, self._stack["wanted"]["files"])
+        if not admins_of(self._stack):  # The nested stack may date from an administrator's update.
+            nested["wanted"]["admins"] = ()
+        nested |= {name: self._stack[name] for name in ("begun_us", "timeout_min")}
+        cleanup = NestedCleanup(self._service, nested, self)
+        if await cleanup.run(resources):
+            if FORMER_NEEDS in row["data"]:
+                async with self.writing() as db:
+                    await retirement.forget_former_needs(db, row["id"])
+            row["action"] = "GONE"
+        self._done |= cleanup.made_progress
+        if cleanup.failure:
+            await self._conclude(FAILED, failure(UPDATE, row, cleanup.failure))
+        return not cleanup.failure
+
+    async def commit(self, db: Connection, row: Row) -> None:
+        """End the possibility of a rollback if removing `row` discards state."""
+        kind = kind_of(row["kind"], row["name"])
+        if isinstance(kind, Nested) or not kind.only_waits:
+            await retirement.commit_update(db, self._stack)
+
+    def survives_rollback(self, row: Row) -> bool:
+        """Return True if the root stack is rolling back and must not delete `row`."""
+        return retirement.survives_rollback(self._stack, row)
+
+    async def _check_size(self, design: Design) -> None:
+        """Raise TemplateFault when it would be too much with all around and within it; what has been replaced is about to go."""
+        held = RESOURCES.c
+        old = self._in_tree(), held.replaced, held.physical_id.is_not(None)
+        stays = ~held.replaced, held.stack_id.not_in(sa.select(held.physical_id).where(*old))
+        others = self._in_tree(), held.stack_id != self._stack["id"]
+        async with self._service.database.read() as db:
+            count = await rows.count(db, RESOURCES, *others, *stays)
+        if count + len(design.resources) > RESOURCES_MAX:
+            raise TemplateFault(TOO_MANY, kind="RequestLimitExceeded")
+
+    def _in_tree(self) -> sa.ColumnElement[bool]:
+        """Resources of the outermost stack and all within it."""
+        table = stacks.TABLE
+        tree = sa.select(table.c.id).where(table.c.root_id == self._stack["root_id"])
+        return RESOURCES.c.stack_id.in_(tree)
+
+    async def _in_waves(self, design: Design, current: dict[str, Row], settled: set[str]) -> None:
+        """Begin all whose turn it is, then all who have only waited for those of them that are there at once; until one fails."""
+        revision = self._stack["revision"]
+        places = {name: at for at, name in enumerate(design.resources) if name not in settled}
+        order = graphlib.TopologicalSorter({name: design.needs[name] - settled for name in places})
+        order.prepare()
+        while wave := [
+            name
+            for name in sorted(order.get_ready(), key=places.__getitem__)
+            if not _is_at_it(current.get(name), revision)
+            and not _waits(current.get(name), revision)
+            and not self._pauses(current.get(name), (current[one] for one in design.needs[name]))
+        ]:
+            for name in wave:
+                await self._begin(design, design.resources[name], current.get(name))
+            async with self._service.database.read() as db:
+                begun = await stacks.named(db, self._stack["id"], *wave)
+            for row in begun:
+                if row["status"] == IN_PROGRESS and row["revision"] == revision:
+                    await self._see_after(row)
+                if _is_settled(row, revision):
+                    current[row["name"]] = row
+                    design.know([row])
+                    order.done(row["name"])
+            if self._is_tired() or _failures(begun, revision):
+                return
+            design.afresh(Expressions())
+
+    def _pauses(self, row: Row | None, before: Iterable[Row]) -> bool:
+        """Whether a member of a group waits after those before it. A group that only grows does not, nor one in which nothing has changed."""
+        pause_s = self._stack["wanted"].get("pause_s")
+        if not pause_s or (row is None and self._stack["action"] != CREATE):
+            return False
+        since_us = max(self._stack["begun_us"], self._service.now_us() - pause_s * 1e6 + 1)
+        return any(one["updated_us"] >= since_us for one in before)
+
+    async def _begin(self, design: Design, definition: Definition, row: Row | None) -> None:
+        """Make a resource, or change the one that there is; what refuses it is the resource's failure."""
+        name = definition.name
+        target = design.environment.type_of(name, definition.type)
+        fresh = self._fresh(definition, target, design.needs[name])
+        try:
+            target, kind, properties = await self.offload(properties_of, design, name)
+            if row is not None:
+                check_external(target, row)
+            fresh["kind"] = target
+            place = f"resources.{name}.metadata"
+            fresh["metadata"] = await self.offload(design.value, definition.metadata, place)
+            fresh["properties"] = properties
+            if row is not None and row["action"] == INIT and row["physical_id"]:
+                await self._adopt(kind, row, fresh)
+                return
+            if self._stack["action"] == ADOPT:
+                fresh["action"] = ADOPT
+                raise Refused("NotFound", abandon_adopt.NO_RESOURCE_ID)
+            await self._create_or_update(design, kind, fresh, row)
+        except NotFound as error:
+            if row is None or not await self._has_gone(row):
+                await self._refused(fresh, row, error.message)
+        except Refused as error:
+            await self._refused(fresh, row, design.without_hidden(error.message))
+        except Unavailable as error:
+            log.info("%s of %s waits: %s", name, self._stack["name"], error.message)
+        except (
+            MALFORMED_VALUE_ERRORS
+        ) as error:  # lists and maps in properties are as their users write them
+            reraise_programming_error(error)
+            log.warning("%s of %s: %r", name, self._stack["name"], error)
+            await self._refused(fresh, row, f"its properties are not of the form that {target} has")
+
+    async def _create_or_update(
+        self, design: Design, kind: Kind, fresh: Row, row: Row | None
+    ) -> None:
+        """Start the action that turns the current resource `row` into the definition `fresh`."""
+        name, target, properties = fresh["name"], fresh["kind"], fresh["properties"]
+        restored = design.restored(name)
+        if row is None or row["physical_id"] is None:
+            if not await self._is_held("pre-create", fresh, row):
+                await self._replace(design, kind, fresh, row)
+            return
+        if _is_half_changed(row) and await self._has_gone(row):
+            return
+        task = self._task(row)
+        live = await drift(design, task, target)
+        unchanged = await references.unchanged(task, target, properties)
+        compared = properties
+        if self._stack["action"] == ROLLBACK:
+            compared = kind.rollback_properties(row["properties"], properties)
+        is_same, changes = fate(row, target, compared, unchanged | live, restored)
+        if await self._is_held("pre-update", fresh, row):  # changed or not
+            return
+        if action := design.restricted(name, changes, is_same=is_same):
+            reason = f"ResourceActionRestricted: {action} is restricted for resource."
+            await self._reject(row, reason)
+            return
+        if not is_same:
+            await self._replace(design, kind, fresh, row)
+            return
+        # A failed update may have retired a resource with exactly this definition. Drift does not
+        # count as a difference, or two drifted resources would be exchanged in every pass.
+        differs = self._retired[name] and fate(row, target, properties, unchanged, restored)[1]
+        if differs and await self._reinstate(fresh, row, restored, exact=True):
+            return
+        try:
+            check_supported(name, fresh["type"], changes, properties)
+        except UnsupportedUpdate as error:
+            await self._reject(row, error.message)
+            return
+        if row["data"].get(RELEASED):
+            if not await self._reclaim_ports(row):
+                return
+            changes = dict.fromkeys(kind.reapplied, IN_PLACE) | changes
+        owed = restored if restore.is_owed(restored, row) else {}
+        await self._update(kind, row, fresh, changes, owed)
+
+    async def _replace(self, design: Design, kind: Kind, fresh: Row, row: Row | None) -> None:
+        """Put a matching retired resource in the place of `row`, or else create a new one."""
+        restored = design.restored(fresh["name"])
+        if await self._reinstate(fresh, row, restored):
+            return
+        if row is None or await self._gives_room(row):
+            fresh["data"] = {MARK: design.restoring["mark"]} if design.restoring else {}
+            await self._create(kind, fresh, row, restore.made_of(restored, fresh["properties"]))
+
+    async def _reinstate(
+        self, fresh: Row, row: Row | None, restored: Row, *, exact: bool = False
+    ) -> bool:
+        """Put a matching retired resource in the place of `row`. Return False if there is none."""
+        retired = map(self._task, self._retired[fresh["name"]])
+        match = await retirement.find_reusable(retired, fresh, restored, exact=exact)
+        if match is None:
+            return False
+        async with self.writing() as db:
+            await retirement.reinstate(db, await self.current(db, match), row)
+        self._done = True  # The next pass updates it like any other current resource.
+        return True
+
+    async def _reclaim_ports(self, row: Row) -> bool:
+        """Return True once the replacements of `row` have detached the ports that it released."""
+        if reason := await retirement.health_problem(self._task(row)):
+            await self._settle(row, action=CHECK, status=FAILED, reason=reason)
+            return False
+        return all([await self._gives_room(other) for other in self._retired[row["name"]]])
+
+    async def _reject(self, row: Row, reason: str) -> None:
+        """Fail the stack operation. As in Heat, the untouched resource keeps its status."""
+        event = {**row, "action": UPDATE, "status": FAILED, "reason": reason}
+        async with self.writing() as db:
+            data = (await self.current(db, row))["data"]
+            data[REJECTED] = [self._stack["revision"], reason]
+            await rows.update(db, RESOURCES, row["id"], {"data": data})
+            await stacks.note(db, self._service, self._stack, event)
+        self._done = True
+
+    def _has_hook(self, name: str, hook: str) -> bool:
+        environment = stacks.wanted_of(self._stack["wanted"]).environment
+        return hook in environment.said_of(name, "hooks")
+
+    async def _is_held(self, hook: str, fresh: Row, row: Row | None) -> bool:
+        """Whether a resource waits until its user clears a hook: by a signal that says `unset_hook`."""
+        asked, data = [hook, self._stack["revision"]], {} if row is None else row["data"]
+        if not self._has_hook(fresh["name"], hook) or data.get("cleared") == asked:
+            return False
+        if data.get("hook") != asked:
+            text = _paused(hook)
+            async with self.writing() as db:
+                if row is None:
+                    row = {**fresh, "action": INIT, "status": COMPLETE, "revision": 0}
+                    row |= {"reason": text, "data": {"hook": asked}, "properties": {}}
+                    await rows.insert(db, RESOURCES, row)
+                else:
+                    held = {**(await self.current(db, row))["data"], "hook": asked}
+                    await rows.update(db, RESOURCES, row["id"], {"data": held})
+                await stacks.note(db, self._service, self._stack, {**row, "reason": text})
+            self._done = True
+        return True
+
+    async def _has_gone(self, row: Row) -> bool:
+        """Whether somebody has removed a resource by hand: then another takes its place."""
+        if not is_there(row) and not _is_half_changed(row):
+            return False
+        try:
+            await kind_of(row["kind"], row["name"]).live(self._task(row))
+        except NotFound as error:
+            await self._settle(row, action=CHECK, status=FAILED, reason=error.message)
+            return True
+        return False
+
+    def _fresh(self, definition: Definition, kind: str, needs: Iterable[str]) -> Row:
+        now_us = self._service.now_us()
+        return {
+            "id": self._service.new_id(),
+            "stack_id": self._stack["id"],
+            "name": definition.name,
+            "type": definition.type,
+            "kind": kind,
+            "physical_id": None,
+            "action": CREATE,
+            "status": IN_PROGRESS,
+            "reason": "state changed",
+            "revision": self._stack["revision"],
+            "replaced": False,
+            "deletion_policy": definition.deletion_policy,
+            "properties": {},
+            "attributes": {},
+            "metadata": {},
+            "needs": sorted(needs),
+            "data": {},
+            "created_us": now_us,
+            "updated_us": now_us,
+        }
+
+    async def _gives_room(self, row: Row) -> bool:
+        """Return True once `row` holds nothing that a resource in its place needs.
+
+        A server that detaches its ports reattaches them after a rollback. Any other resource is
+        marked as failed, so that a rollback creates it again.
+        """
+        if row["physical_id"] is None:
+            return True
+        kind = kind_of(row["kind"], row["name"])
+        try:
+            async with self.writing() as db:
+                if await kind.gives_room(self._task(row)):
+                    return True
+                if kind.reapplied:
+                    data = (await self.current(db, row))["data"]
+                    self._done |= not data.get(RELEASED)
+                    await rows.update(db, RESOURCES, row["id"], {"data": {**data, RELEASED: True}})
+                elif not is_broken(row):
+                    columns = {
+                        "action": CHECK,
+                        "status": FAILED,
+                        "reason": "another takes its place",
+                    }
+                    await rows.update(db, RESOURCES, row["id"], columns)
+                    self._done = True
+        except NotFound:
+            return True
+        return False
+
+    async def _create(
+        self, kind: Kind, fresh: Row, before: Row | None, asked: Mapping[str, Any]
+    ) -> None:
+        """Another service's thing, its row, and the leave of the one before, in one transaction."""
+        task = Task(self._service, self._stack, fresh, asked)
+        await kind.prepare(task)
+        async with self.writing() as db:
+            if await rows.count(db, RESOURCES, self._in_tree()) >= ROWS_MAX:
+                raise Refused("RequestLimitExceeded", TOO_MANY)
+            fresh["physical_id"] = await kind.create(task)
+            await references.record(task, kind)
+            fresh["data"] = task.data
+            if before is not None and before["physical_id"] is None:
+                await rows.delete(db, RESOURCES, RESOURCES.c.id == before["id"])
+            elif before is not None:
+                await rows.update(db, RESOURCES, before["id"], {"replaced": True})
+            await rows.insert(db, RESOURCES, fresh)
+            await stacks.note(db, self._service, self._stack, fresh)
+        self._done = True
+
+    async def _adopt(self, kind: Kind, row: Row, fresh: Row) -> None:
+        """Take up what another stack had left."""
+        if row["physical_id"] == abandon_adopt.NESTED_STACK and not isinstance(kind, Nested):
+            raise Refused("NotFound", abandon_adopt.NO_RESOURCE_ID)
+        row = {**row, "kind": fresh["kind"], "type": fresh["type"]}
+        own = ("id", "physical_id", "data", "created_us")
+        columns = {name: one for name, one in fresh.items() if name not in own}
+        more = await kind.fetch(Task(self._service, self._stack, row, fresh["properties"]))
+        async with self.writing() as db:
+            now = {**await self.current(db, row), "kind": row["kind"], "type": row["type"]}
+            task = Task(self._service, self._stack, now, fresh["properties"])
+            task.data |= more
+            columns |= {"physical_id": await kind.adopt(task), "data": task.data, "action": ADOPT}
+            await rows.update(db, RESOURCES, row["id"], columns)
+            await stacks.note(db, self._service, self._stack, {**row, **columns})
+        self._done = True
+
+    async def _update(
+        self, kind: Kind, row: Row, fresh: Row, changes: Mapping[str, str], owed: Row
+    ) -> None:
+        """Change it in place, and overwrite it if a restoration has `owed` that; nothing may be all. What a change has failed of is asked again."""
+        kept = {"revision", "deletion_policy", "metadata", "needs", "kind", "type"}
+        if kind.for_admins and not admins_of(self._stack):
+            kept -= {"deletion_policy"}  # who could not remove it does not say when it goes
+        columns = {name: fresh[name] for name in (*kept, "properties")}
+        properties = restore.made_of(owed, fresh["properties"])
+        is_due = bool(changes) or row["status"] == FAILED or NEEDS_UPDATE in row["data"]
+        renamed, more = (
+            {name: fresh[name] for name in ("kind", "type", "metadata")},
+            dict[str, Any](),
+        )
+        if is_due:
+            more = await kind.fetch(Task(self._service, self._stack, row | renamed, properties))
+        async with self.writing() as db:
+            now = await self.current(db, row)
+            task = Task(self._service, self._stack, now | renamed, properties)
+            task.data |= more
+            for flag in (NEEDS_UPDATE, REJECTED, RELEASED):
+                task.data.pop(flag, None)
+            if isinstance(kind, Nested) and (former := _needs(now) - set(fresh["needs"])):
+                task.data[FORMER_NEEDS] = sorted(former)
+            if is_due:
+                await kind.update(task, {name: properties.get(name) for name in changes})
+                task.data |= {MARK: owed["mark"]} if owed else {}
+                columns |= {"action": UPDATE, "status": IN_PROGRESS}
+                columns |= {name: fresh[name] for name in ("updated_us", "reason")}
+            if properties != now["properties"]:
+                await references.record(task, kind)
+                ignored_changes.record(task, kind, fresh["properties"])
+            columns["data"] = task.data
+            await rows.update(db, RESOURCES, row["id"], columns)
+            if "status" in columns:
+                await stacks.note(db, self._service, self._stack, {**row, **columns})
+        self._done = True
+
+    async def _refused(self, fresh: Row, row: Row | None, reason: str) -> None:
+        """It has failed, whatever there was before."""
+        failed = {"status": FAILED, "reason": reason, "revision": self._stack["revision"]}
+        async with self.writing() as db:
+            if row is None:
+                fresh |= failed
+                await rows.insert(db, RESOURCES, fresh)
+            else:
+                is_none = is_broken(row) or row["action"] == INIT
+                failed["action"] = row["action"] if is_none else UPDATE
+                fresh = {**row, **failed}
+                await rows.update(db, RESOURCES, row["id"], failed)
+            await stacks.note(db, self._service, self._stack, fresh)
+        self._done = True
+
+    # -- what has begun ------------------------------------------------------------------------
+
+    async def _see_after(self, row: Row) -> None:
+        """Whether a resource is there, or gone, by now."""
+        kind = kind_of(row["kind"], row["name"])
+        task = self._task(row)
+        try:
+            if row["action"] == DELETE:
+                if await kind.is_gone(task) and not await self._is_held("post-delete", row, row):
+                    await self._forget(row)
+                return
+            if not await kind.is_ready(task):
+                return
+            told = await kind.tell(task)
+            reference, hook = (
+                kind.reference({**row, "attributes": told}),
+                f"post-{row['action'].lower()}",
+            )
+            data = {} if reference is None else {"reference": reference}
+            if is_held := self._has_hook(row["name"], hook):
+                data |= {"hook": [hook, self._stack["revision"]], "cleared": None}
+            async with self.writing() as db:
+                await self._record(db, row, status=COMPLETE, attributes=told, more=data)
+                if is_held:
+                    await stacks.note(
+                        db, self._service, self._stack, {**row, "reason": _paused(hook)}
+                    )
+        except Refused as error:
+            await self._settle(row, status=FAILED, reason=error.message)
+        except Unavailable as error:
+            log.info("%s of %s: %s", row["name"], self._stack["name"], error.message)
+        except MALFORMED_VALUE_ERRORS as error:
+            reraise_programming_error(error)
+            log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
+            await self._settle(row, status=FAILED, reason="its properties are of no known form")
+
+    # -- removal -------------------------------------------------------------------------------
+
+    async def _remove(self, leaving: list[Row]) -> bool:
+        """Begin with those that nothing else needs which is still there, and so on while they go at once; whether all have gone."""
+        needs = {row["id"]: _needs(row) for row in leaving}
+        users = Counter(name for names in needs.values() for name in names)
+        asked = {row["id"] for row in leaving if _is_going(row)}
+        while leaving:
+            # none is free in a circle of two revisions: their services say what goes first
+            free = [row for row in leaving if not users[row["name"]]] or leaving
+            wave = [row for row in free if row["id"] not in asked]
+            if not wave or self._is_tired():
+                return False
+            asked.update(row["id"] for row in wave)
+            for row in wave:
+                if not await self._let_go(row):
+                    return False
+            for row in wave:
+                if _is_going(row) and not await self._follow(row):
+                    return False
+                if row["action"] == "GONE":
+                    users.subtract(needs[row["id"]])
+            leaving = [row for row in leaving if row["action"] != "GONE"]
+        return True
+
+    async def _let_go(self, row: Row) -> bool:
+        """Begin to remove a resource, if that can be by now; whether the look goes on."""
+        if row["action"] == CLEAN_UP:
+            return await self._clean_up_nested(row)
+        why = ""  # it stays for now
+        try:
+            if row["physical_id"] is None or row["deletion_policy"] == "Retain":
+                await self._forget(row, stays=row["physical_id"] is not None)
+            elif await self._is_held("pre-delete", row, row):
+                why = "the hook pre-delete was not cleared in time"
+            else:
+                await self._begin_removal(kind_of(row["kind"], row["name"]), row)
+        except NotFound:
+            await self._forget(row)
+        except (Conflict, Unavailable) as error:  # something still needs it, perhaps not for long
+            why = error.message
+            log.info("%s of %s stays for now: %s", row["name"], self._stack["name"], why)
+        except Refused as error:
+            if not isinstance(error, NeedsAdmin):  # else it is as well as it was
+                failed = {"action": DELETE, "status": FAILED, "reason": error.message}
+                await self._settle(row, **failed, more={UNTOUCHED: not is_broken(row)})
+            why = await self.offload(stacks.without_hidden, self._stack, error.message)
+            await self._conclude(FAILED, failure(DELETE, row, why))
+            return False
+        if why and self._is_late():
+            why = await self.offload(stacks.without_hidden, self._stack, why)
+            await self._conclude(FAILED, failure(DELETE, row, why))
+            return False
+        return True
+
+    async def _begin_removal(self, kind: Kind, row: Row) -> None:
+        if row["deletion_policy"] == "Snapshot":
+            await self._copy(kind, row)
+        async with self.writing() as db:
+            task = self._task(await self.current(db, row))
+            await kind.remove(task)
+            task.data.pop(UNTOUCHED, None)
+            columns = {"action": DELETE, "status": IN_PROGRESS, "data": task.data}
+            columns["reason"] = "state changed"
+            await rows.update(db, RESOURCES, row["id"], columns)
+            await stacks.note(db, self._service, self._stack, {**row, **columns})
+            await self.commit(db, row)
+        row |= columns
+        self._done = True
+
+    async def _copy(self, kind: Kind, row: Row) -> None:
+        """An image or a backup that stays when it has gone. Raises Conflict until that is there, NotFound when the resource is not."""
+        if row["action"] == CREATE and row["status"] != COMPLETE:  # nothing was ever in it
+            return
+        if row["data"].get("copied") != self._stack["revision"]:
+            async with self.writing() as db:
+                task = self._task(await self.current(db, row))
+                await kind.act(task, SNAPSHOT)
+                data = {**task.data, "copied": self._stack["revision"]}
+                await rows.update(db, RESOURCES, row["id"], {"data": data})
+            row["data"], self._done = data, True
+        try:
+            is_copied = await kind.has_acted(self._task(row), SNAPSHOT)
+        except NotFound as error:
+            raise Refused("Failed", f"its snapshot has gone: {error.message}") from None
+        if not is_copied:
+            raise Conflict("Busy", "its snapshot is still being made")
+
+    async def _forget(self, row: Row, *, stays: bool = False) -> None:
+        """It has gone, or is nothing of this stack any more."""
+        gone = {**row, "action": DELETE, "status": COMPLETE, "reason": "state changed"}
+        async with self.writing() as db:
+            if stays:
+                with contextlib.suppress(NotFound):
+                    await kind_of(row["kind"], row["name"]).release(self._task(row))
+                await self.commit(db, row)
+            await rows.delete(db, RESOURCES, RESOURCES.c.id == row["id"])
+            await stacks.note(db, self._service, self._stack, gone)
+        row["action"] = "GONE"
+        self._done = True
+
+    # -- the stack itself ----------------------------------------------------------------------
+
+    async def give_up(self, reason: str) -> None:
+        """See the base: there may be something to go back to."""
+        await self._fail([], reason)
+
+    async def _fail(self, failed: list[Row], reason: str = "") -> None:
+        """Go back to what was before, if that is wanted; the reason is that of what failed first."""
+        async with self.writing() as db:
+            await stacks.break_off(db, self._service, self._stack["id"])
+        action = self._stack["action"]
+        why = (
+            failure(action, failed[0], failed[0]["reason"])
+            if failed
+            else reason or f"{action.title()} timed out"
+        )
+        goes_back = action in {CREATE, UPDATE} and not self._stack["disable_rollback"]
+        goes_back = goes_back and not retirement.is_committed(self._stack)
+        if not goes_back or self._stack["owner_id"] is not None:
+            await self._conclude(FAILED, why)
+            return
+        back = {} if self._stack["former"] is None else {"wanted": self._stack["former"]}
+        back |= {"revision": self._stack["revision"] + 1, "begun_us": self._service.now_us()}
+        async with self.writing() as db:
+            await rollback.undo(db, self._stack["id"])
+            await self._conclude(IN_PROGRESS, why, action=ROLLBACK, **back)
+
+    async def _tell_again(self, design: Design, current: Mapping[str, Row]) -> None:
+        """What outputs ask for is as it is now that all is there: a server had no outer address yet when it was ready."""
+        for name in sorted(design.told & current.keys()):
+            row = current[name]
+            try:
+                told = await kind_of(row["kind"], name).tell(self._task(row))
+                if told != row["attributes"]:
+                    row["attributes"] = told
+                    async with self.writing() as db:
+                        await rows.update(db, RESOURCES, row["id"], {"attributes": told})
+            except (NotFound, Refused, Unavailable):
+                continue  # The outputs keep the attributes that were read earlier.
+            except MALFORMED_VALUE_ERRORS as error:
+                reraise_programming_error(error)
+        design.know(current[name] for name in design.resources)
+
+    async def _complete(self, design: Design) -> None:
+        """All is there: what it exports can be had from now on."""
+        action = self._stack["action"]
+        try:
+            known = (await self.offload(design.exported)).items()
+            told = {name: None if one is UNKNOWN else one for name, one in known}
+            async with self.writing() as db:
+                taken = await exports.publish(db, self._service, self._stack, told)
+        except TemplateFault as error:
+            taken = error.message
+        if taken:
+            await self._conclude(FAILED, taken)
+        else:
+            text = f"Stack {action} completed successfully"
+            async with self.writing() as db:
+                if design.restoring:
+                    await snapshots.end_restoration(db, self._stack["id"])
+                await self._conclude(COMPLETE, text)
+
+    async def _end_removal(self) -> None:
+        """Nothing is left in it."""
+        async with self.writing() as db:
+            await exports.remove(db, self._stack["id"])
+            await change_sets.forget(db, self._stack["id"])
+        gone: Row = {}
+        if self._stack["action"] == DELETE:
+            if not await self._remove_snapshots():
+                return
+            kept = remembered(self._stack["wanted"])
+            gone = {"deleted_us": self._service.now_us(), "wanted": kept, "former": None}
+        text = f"Stack {self._stack['action']} completed successfully"
+        await self._conclude(COMPLETE, text, **gone)
+
+    async def _remove_snapshots(self) -> bool:
+        """They go with their stack; whether they have."""
+        try:
+            async with self._service.database.read() as db:
+                several = await snapshots.of_stack(db, self._stack["id"])
+            for one in several:
+                async with self.writing() as db:
+                    row = await rows.by_id(db, snapshots.TABLE, one["id"])
+                    if row is not None:
+                        await snapshots.remove(db, self._service, self._stack, row)
+        except (Refused, Unavailable) as error:  # one is still being made, perhaps
+            if self._is_late():
+                await self._conclude(FAILED, f"A snapshot stays: {error.message}")
+            return False
+        return True
+
+
+class NestedCleanup(Change):
+    """Deletion of a completed nested stack's retired resources, as part of its parent's pass.
+
+    The root stack's operation decides about cancellation, the timeout and the result.
+    """
+
+    def __init__(self, service: Service, stack: Row, parent: Change) -> None:
+        super().__init__(service, stack)
+        self._parent = parent
+        self.failure = ""
+
+    @property
+    def made_progress(self) -> bool:
+        """True if `run` has changed anything."""
+        return self._done
+
+    async def run(self, resources: list[Row]) -> bool:
+        """Advance the cleanup. Return True once no retired resource is left."""
+        for row in resources:
+            if row["replaced"] and row["status"] == IN_PROGRESS and not await self._follow(row):
+                return False
+        return await self._clean_up([row for row in resources if row["action"] != "GONE"], set())
+
+    @contextlib.asynccontextmanager
+    async def writing(self) -> AsyncIterator[Connection]:
+        """Open a transaction. Raises Superseded if the root stack's operation has changed."""
+        async with self._parent.writing() as db:
+            yield db
+
+    async def commit(self, db: Connection, row: Row) -> None:
+        """Make the root stack's update final if removing `row` discards state."""
+        await self._parent.commit(db, row)
+
+    def survives_rollback(self, row: Row) -> bool:
+        """Return True if the root stack is rolling back and must not delete `row`."""
+        return self._parent.survives_rollback(row)
+
+    async def _conclude(self, status: str, reason: str, **columns: Any) -> None:
+        del status, columns  # A cleanup concludes only by failing, and its parent reports that.
+        self.failure = reason
+
+
+def _needs(row: Row) -> set[str]:
+    """Return the names of the resources that must outlive `row` and its retired resources."""
+    return {*row["needs"], *row["data"].get(FORMER_NEEDS, ())}
+
+
+def _unused_associations(dropped: list[Row], resources: list[Row]) -> list[Row]:
+    """Return the `dropped` attachments and associations that no other resource depends on.
+
+    A later nested stack may need their volume or address, and a rollback can create them again.
+    """
+    needed = {name for row in resources for name in _needs(row)}
+    return [
+        row
+        for row in dropped
+        if kind_of(row["kind"], row["name"]).is_association
+        and row["deletion_policy"] == "Delete"
+        and row["name"] not in needed
+    ]
+
+
+def _failures(resources: Iterable[Row], revision: int) -> list[Row]:
+    """Return the resources that failed in `revision`, or whose update it rejected."""
+    failed = []
+    for row in resources:
+        rejected_in, reason = row["data"].get(REJECTED, (None, ""))
+        if rejected_in == revision:
+            failed.append({**row, "reason": reason})
+        elif row["status"] == FAILED and row["revision"] == revision:
+            failed.append(row)
+    return failed
+
+
+def _paused(hook: str) -> str:
+    return f"{hook.partition('-')[2].upper()} paused until Hook {hook} is cleared"
+
+
+def _waits(row: Row | None, revision: int) -> bool:
+    """Whether a resource is still held by a hook before or after it is made or changed: nothing of it needs to be worked out again."""
+    data = {} if row is None else row["data"]
+    asked = data.get("hook") or ["", 0]
+    return (
+        not asked[0].endswith("-delete") and asked[1] == revision and data.get("cleared") != asked
+    )
+
+
+def _is_settled(row: Row, revision: int) -> bool:
+    """Whether a resource is what it is to be, so that those who need it may begin."""
+    return row["status"] == COMPLETE and row["revision"] == revision and not _waits(row, revision)
+
+
+def _is_half_changed(row: Row) -> bool:
+    return (row["action"], row["status"]) == (UPDATE, FAILED) and row["physical_id"] is not None
+
+
+def _is_going(row: Row) -> bool:
+    return bool(row["action"] == DELETE and row["status"] == IN_PROGRESS)
+
+
+def _is_at_it(row: Row | None, revision: int) -> bool:
+    """Whether something is being done with a resource that must end first. Who only waits can be told at once to wait for something else."""
+    if row is None or row["status"] != IN_PROGRESS:
+        return False
+    if row["action"] == DELETE:
+        return True
+    return row["revision"] == revision or not kind_of(row["kind"], row["name"]).only_waits

@@ -1,0 +1,150 @@
+"""Retired resources: replaced or dropped by an update, but not yet deleted.
+
+A retired resource has `replaced` set in its row and keeps its data until the root stack has
+applied the whole update. Until then a rollback or a later update can reinstate it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+import sqlalchemy as sa
+
+from core.errors import Refused
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
+from stackd import restore
+from stackd.db import stacks
+from stackd.db.stacks import DELETE, PAST, RESOURCES
+from stackd.resources import references
+from stackd.resources.base import UNSUPPORTED, NeedsAdmin, Task
+from stackd.resources.registry import fate, is_broken, kind_of
+from stackd.resources.rest_resource import ApiKind
+
+# Key in a root stack's `former` definition: the revision that can no longer be rolled back.
+COMMITTED = "committed_revision"
+
+
+async def retire(db: Connection, resources: Iterable[Row]) -> None:
+    """Take `resources` out of their stack without deleting them."""
+    for row in resources:
+        await rows.update(db, RESOURCES, row["id"], {"replaced": True})
+
+
+async def health_problem(task: Task) -> str:
+    """Return why the resource of `task` cannot return to service, or "" if it can.
+
+    Raises:
+        NeedsAdmin, Unavailable: The health of the resource cannot be determined.
+    """
+    kind = kind_of(task.row["kind"], task.row["name"])
+    try:
+        if isinstance(kind, ApiKind):
+            await kind.check(task)
+        else:
+            await kind.live(task)
+    except NeedsAdmin:
+        raise
+    except Refused as error:
+        return error.message
+    return ""
+
+
+async def find_reusable(
+    retired: Iterable[Task], requested: Row, restored: Row, *, exact: bool = False
+) -> Row | None:
+    """Return the healthy retired resource that best matches a definition, if there is one.
+
+    An exact match is preferred to one that needs an in-place update, and a newer to an older one.
+
+    Args:
+        retired: Tasks for the retired resources with the requested name, oldest first.
+        requested: A resource row with the requested `kind` and `properties`.
+        restored: The entry for this resource in a snapshot that is being restored, or {}.
+        exact: Whether to skip the resources that need an in-place update.
+    """
+    if restore.HELD in restored:  # The contents must come from the snapshot.
+        return None
+    target, properties = requested["kind"], requested["properties"]
+    matches: list[tuple[bool, Task]] = []
+    for task in retired:
+        if task.row["action"] == DELETE and not task.data.get(stacks.UNTOUCHED):
+            continue
+        unchanged = await references.unchanged(task, target, properties)
+        is_same, changes = fate(task.row, target, properties, unchanged, restored)
+        if is_same and UNSUPPORTED not in changes.values() and not (exact and changes):
+            matches.insert(0, (bool(changes), task))
+    for _, task in sorted(matches, key=lambda match: match[0]):
+        if not await health_problem(task):
+            return task.row
+    return None
+
+
+async def reinstate(db: Connection, retired: Row, current: Row | None) -> None:
+    """Make `retired` the current resource of its name, and retire `current`."""
+    data = dict(retired["data"])
+    is_rollback_target = not data.pop(PAST, False)
+    await rows.update(db, RESOURCES, retired["id"], {"replaced": False, "data": data})
+    if current is None:
+        return
+    if current["physical_id"] is None:
+        await rows.delete(db, RESOURCES, RESOURCES.c.id == current["id"])
+        return
+    # If the update began with `retired`, a rollback must not exchange the two again.
+    data = {**current["data"], PAST: True} if is_rollback_target else current["data"]
+    await rows.update(db, RESOURCES, current["id"], {"replaced": True, "data": data})
+
+
+async def stacks_to_clean_up(db: Connection, stack_id: str) -> set[str]:
+    """Return the IDs of the stacks in a tree that contain retired resources at any depth."""
+    tree, table = stacks.tree(stack_id), stacks.TABLE.c
+    statement = sa.select(RESOURCES.c.stack_id).where(
+        RESOURCES.c.stack_id.in_(tree), RESOURCES.c.replaced
+    )
+    level = {row["stack_id"] for row in await rows.rows(db, statement.distinct())} - {stack_id}
+    pending: set[str] = set()
+    while level:
+        pending |= level
+        owners = await rows.rows(db, sa.select(table.owner_id).where(table.id.in_(level)))
+        level = {row["owner_id"] for row in owners} - pending - {stack_id}
+    return pending
+
+
+async def forget_former_needs(db: Connection, row_id: str) -> None:
+    """Drop the extra dependencies of a nested stack whose retired resources are deleted."""
+    row = await rows.by_id(db, RESOURCES, row_id)
+    if row is not None and row["data"].pop(stacks.FORMER_NEEDS, None):
+        await rows.update(db, RESOURCES, row_id, {"data": row["data"]})
+
+
+def survives_rollback(root: Row, resource: Row) -> bool:
+    """Return True if `root` is rolling back an update that began after `resource` was created.
+
+    After a failed or cancelled update, the rollback target is a definition that never completed.
+    The resources that this definition drops or replaces stay until an update succeeds.
+    """
+    if root["action"] != stacks.ROLLBACK or resource["action"] == DELETE:
+        return False
+    is_older = resource["created_us"] < root["wanted"].get(stacks.ROLLBACK_POINT_US, 0)
+    return is_older and resource["physical_id"] is not None and not is_broken(resource)
+
+
+def is_committed(stack: Row) -> bool:
+    """Return True if the update in progress has begun to delete the resources that it retired."""
+    return bool((stack["former"] or {}).get(COMMITTED) == stack["revision"])
+
+
+async def commit_update(db: Connection, stack: Row) -> None:
+    """Make the update of a root stack final, and update `stack` accordingly.
+
+    A rollback after the first deletion would return empty resources. CloudFormation likewise
+    cannot cancel an update in UPDATE_COMPLETE_CLEANUP_IN_PROGRESS. Does nothing for nested stacks
+    and for other actions.
+    """
+    if stack["owner_id"] is not None or stack["action"] != stacks.UPDATE or is_committed(stack):
+        return
+    former = {**restore.stopped(stack["wanted"]), COMMITTED: stack["revision"]}
+    await rows.update(db, stacks.TABLE, stack["id"], {"former": former})
+    await stacks.set_rollback_point(db, stack["id"])
+    stack["former"] = former

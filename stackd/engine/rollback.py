@@ -1,0 +1,60 @@
+"""Rollback of replacements. A replaced resource keeps its data until the root stack completes."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable
+
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
+from stackd.db import stacks
+from stackd.db.stacks import PAST
+from stackd.resources.registry import is_broken
+
+
+async def take_back(db: Connection, stack_id: str, goes: Callable[[Row, list[Row]], bool]) -> None:
+    """Each resource that `goes`, asked with those that have had its name, gives way to the one before it; also in stacks within."""
+    table, others = stacks.RESOURCES, defaultdict[tuple[str, str], list[Row]](list)
+    every = table.select().where(table.c.stack_id.in_(stacks.tree(stack_id)))
+    held = await rows.rows(db, every.order_by(table.c.created_us, table.c.id))
+    for old in held:
+        if old["replaced"]:
+            others[old["stack_id"], old["name"]].append(old)
+    changed_stacks = set()
+    for new in held:
+        older = others[new["stack_id"], new["name"]]
+        if not new["replaced"] and goes(new, older) and (before := _before(older)):
+            data = {key: one for key, one in before["data"].items() if key != PAST}
+            await rows.update(db, table, new["id"], {"replaced": True})
+            await rows.update(db, table, before["id"], {"replaced": False, "data": data})
+            changed_stacks.add(new["stack_id"])
+    await _require_update(db, held, changed_stacks)
+
+
+async def _require_update(db: Connection, resources: list[Row], stack_ids: set[str]) -> None:
+    """Flag the given nested stacks and their ancestors, whose own properties may be unchanged."""
+    parents = {row["physical_id"]: row for row in resources}
+    while stack_ids:
+        parent = parents.pop(stack_ids.pop(), None)
+        if parent is not None and (row := await rows.by_id(db, stacks.RESOURCES, parent["id"])):
+            data = {**row["data"], stacks.NEEDS_UPDATE: True}
+            await rows.update(db, stacks.RESOURCES, row["id"], {"data": data})
+            stack_ids.add(row["stack_id"])
+
+
+def _before(older: list[Row]) -> Row | None:
+    """The one that the last change began with; if that is not well, the latest of earlier times that is. Pure."""
+    first = [row for row in older if PAST not in row["data"]][:1]
+    several = first + [row for row in reversed(older) if PAST in row["data"]]
+    well = (row for row in several if row["action"] != stacks.DELETE and not is_broken(row))
+    return next(well, None)
+
+
+async def undo(db: Connection, stack_id: str) -> None:
+    """The same for all that the change of a stack has replaced, which is about to be rolled back."""
+    await take_back(db, stack_id, lambda _, older: any(PAST not in row["data"] for row in older))
+    for group in await stacks.groups_with_removals(db, stack_id):
+        group["data"]["gone"] = group["data"].pop(stacks.GONE_BEFORE)
+        group["data"][stacks.NEEDS_UPDATE] = True
+        await rows.update(db, stacks.RESOURCES, group["id"], {"data": group["data"]})

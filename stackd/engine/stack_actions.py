@@ -1,0 +1,142 @@
+"""Actions that go once round all resources of a stack and change none of them: check, suspend, resume, snapshot."""
+
+from __future__ import annotations
+
+import logging
+from collections import defaultdict
+from typing import Any
+
+from core.errors import Refused, Unavailable
+from core.sql import rows
+from core.sql.rows import Row
+from stackd.db import snapshots, stacks
+from stackd.db.stacks import (
+    CHECK,
+    COMPLETE,
+    FAILED,
+    IN_PROGRESS,
+    INIT,
+    RESOURCES,
+    ROUNDS,
+    SNAPSHOT,
+    SUSPEND,
+)
+from stackd.engine.reconcile_pass import Look, failure
+from stackd.fault import MALFORMED_VALUE_ERRORS, reraise_programming_error
+from stackd.resources.base import NeedsAdmin, Task
+from stackd.resources.registry import is_broken, is_same_type, kind_of
+from stackd.template.definition import Design
+
+log = logging.getLogger("ringstack.stacks")
+
+
+class Round(Look):
+    """Each resource after those that it needs; who is suspended goes before them."""
+
+    async def act(self, held: list[Row]) -> None:
+        """See after those that have begun, then begin with those whose turn it is, and so on while they are done at once."""
+        action, revision = self._stack["action"], self._stack["revision"]
+        held = [row for row in held if not row["replaced"]]
+        there = [row for row in held if is_there(row) or row["revision"] == revision]
+        for row in there:
+            if row["revision"] == revision and row["status"] == IN_PROGRESS:
+                await self._see_after(row)
+        waiting = {
+            row["name"]
+            for row in there
+            if row["revision"] != revision or row["status"] == IN_PROGRESS
+        }
+        first = _first(there, backwards=action == SUSPEND)
+        left = [row for row in there if row["revision"] != revision]
+        while wave := [row for row in left if waiting.isdisjoint(first[row["name"]])]:
+            left = [row for row in left if not waiting.isdisjoint(first[row["name"]])]
+            for row in wave:
+                await self._begin(row)
+            for row in wave:
+                if row["status"] == IN_PROGRESS:
+                    await self._see_after(row)
+                if row["revision"] == revision and row["status"] != IN_PROGRESS:
+                    waiting.remove(row["name"])
+            if self._is_tired():
+                break
+        if waiting and not self._is_late():
+            return
+        # who was not asked is not well, in no snapshot, and may still run or sleep
+        failed = [row for row in held if row["status"] != COMPLETE or row["action"] == INIT]
+        if action not in {CHECK, SNAPSHOT}:
+            failed = [row for row in failed if row["physical_id"] is not None]
+        status, reason = COMPLETE, f"Stack {action} completed successfully"
+        if failed:
+            status, reason = (
+                FAILED,
+                failure(action, failed[0], failed[0]["reason"] or "not found yet"),
+            )
+        elif waiting:  # they were never asked
+            status, reason = FAILED, f"{action.title()} timed out"
+        await self._conclude(status, reason)
+
+    async def _conclude(self, status: str, reason: str, **columns: Any) -> None:
+        """A snapshot ends with its stack's action, however that does."""
+        async with self.writing() as db:
+            if self._stack["action"] == SNAPSHOT:
+                await snapshots.end(db, self._service, self._stack, status, reason)
+            elif status == FAILED:
+                await stacks.break_off(db, self._service, self._stack["id"])
+            await super()._conclude(status, reason, **columns)
+
+    async def _begin(self, row: Row) -> None:
+        columns: Row = {"action": self._stack["action"], "status": IN_PROGRESS}
+        columns |= {"reason": "state changed", "revision": self._stack["revision"]}
+        try:
+            async with self.writing() as db:
+                task = self._task(await self.current(db, row))
+                await kind_of(row["kind"], row["name"]).act(task, columns["action"])
+                columns["data"] = task.data
+                await rows.update(db, RESOURCES, row["id"], columns)
+                await stacks.note(db, self._service, self._stack, {**row, **columns})
+            row |= columns
+            self._done = True
+        except Unavailable as error:
+            log.info("%s of %s waits: %s", row["name"], self._stack["name"], error.message)
+        except Refused as error:
+            is_known = not isinstance(error, NeedsAdmin)  # else another would take its place
+            columns |= {"status": FAILED if is_known else COMPLETE, "reason": error.message}
+            await self._settle(row, **columns)
+
+    async def _see_after(self, row: Row) -> None:
+        try:
+            if await kind_of(row["kind"], row["name"]).has_acted(self._task(row), row["action"]):
+                well = {"marked": False} if row["data"].get("marked") else None
+                await self._settle(row, status=COMPLETE, more=well)
+        except Refused as error:
+            await self._settle(row, status=FAILED, reason=error.message)
+        except Unavailable as error:
+            log.info("%s of %s: %s", row["name"], self._stack["name"], error.message)
+        except MALFORMED_VALUE_ERRORS as error:
+            reraise_programming_error(error)
+            log.warning("%s of %s: %r", row["name"], self._stack["name"], error)
+            await self._settle(row, status=FAILED, reason="its properties are of no known form")
+
+
+def _first(there: list[Row], *, backwards: bool) -> dict[str, set[str]]:
+    """Who comes before each. Pure."""
+    found = defaultdict[str, set[str]](set)
+    for row in there:
+        for need in row["needs"]:
+            later, earlier = (need, row["name"]) if backwards else (row["name"], need)
+            found[later].add(earlier)
+    return found
+
+
+async def drift(design: Design, task: Task, target: str) -> dict[str, Any]:
+    """A resource's properties as they are by now, if its stack is to converge: who previews and who does it ask here. Raises NotFound when it has gone."""
+    row = task.row
+    is_asked = design.converges and is_there(row) and not is_broken(row)
+    is_asked = is_asked and is_same_type(row["kind"], target)
+    return await kind_of(target, row["name"]).live(task) if is_asked else {}
+
+
+def is_there(row: Row) -> bool:
+    """Whether it can be asked anything: it has been made or found, and no change of it has failed or goes on. Pure."""
+    is_whole = row["status"] == COMPLETE or (row["status"] == FAILED and row["action"] in ROUNDS)
+    return is_whole and row["physical_id"] is not None and row["action"] != INIT

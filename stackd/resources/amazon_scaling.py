@@ -1,0 +1,276 @@
+"""`AWS::AutoScaling::*`: a scaling group of instances that are all made by one launch configuration."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from typing import Any, ClassVar
+
+from stackd.db import stacks
+from stackd.resources.amazon import TAGS, made, parts
+from stackd.resources.amazon_compute import Instance
+from stackd.resources.base import IN_PLACE, REPLACE, Kind, Property, Task, not_built, replacing
+from stackd.resources.nested import ROLLING
+from stackd.resources.scaling import (
+    AMAZON_GROUP,
+    MEMBER_DEFINITION,
+    PINNED,
+    AutoScalingGroup,
+    ScalingPolicy,
+)
+from stackd.template.definition import MEMBERS
+from stackd.template.environment import Environment
+from stackd.template.functions import has_unknown
+
+LAUNCH, MEMBER = "AWS::AutoScaling::LaunchConfiguration", "AWS::AutoScaling::Instance"
+INSTANCE, SCALED_RESOURCE = "AWS::EC2::Instance", "OS::Heat::ScaledResource"
+LAUNCH_ONLY = frozenset({"LaunchConfigurationName", "SubnetIds"})
+ADJUSTMENTS = {
+    "ChangeInCapacity": "change_in_capacity",
+    "ExactCapacity": "exact_capacity",
+    "PercentChangeInCapacity": "percent_change_in_capacity",
+}
+OF_LAUNCH = (
+    *("BlockDeviceMappings", "ImageId", "InstanceType", "KeyName", "NovaSchedulerHints"),
+    "UserData",
+)
+
+
+class LaunchConfiguration(Kind):
+    """AWS::AutoScaling::LaunchConfiguration."""
+
+    properties: ClassVar = {
+        **replacing({name: Instance.properties[name] for name in OF_LAUNCH}),
+        "AssociatePublicIpAddress": Property("boolean", change=REPLACE),
+        "SecurityGroups": Property("list", change=REPLACE),
+        **not_built("InstanceId", "KernelId", "RamDiskId"),
+    }
+
+    async def create(self, task: Task) -> str:
+        """Its own id: what it says is looked up when an instance begins."""
+        return str(task.row["id"])
+
+
+class Member(Instance):
+    """An instance of a group: in one of the group's subnets, by its number."""
+
+    properties: ClassVar = {
+        "LaunchConfigurationName": Property(required=True, change=IN_PLACE),
+        "SubnetIds": Property("list", change=IN_PLACE),
+        "Tags": TAGS,
+        "RollingUpdate": Property(
+            "boolean", change=IN_PLACE, description="Whether the group has a rolling update policy."
+        ),
+    }
+    reapplied = ()
+
+    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
+        """As the group gives them."""
+        return Kind.checked(self, given, place)
+
+    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+        """Return the update behaviours.
+
+        As in CloudFormation and Heat, a new launch configuration or subnet list replaces running
+        instances only if the group has a rolling update policy.
+        """
+        changes = Kind.change(self, before, after)
+        if after.get("RollingUpdate"):
+            changes |= dict.fromkeys(changes.keys() & LAUNCH_ONLY, REPLACE)
+        return changes
+
+    def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
+        """Return the launch properties, unless the group has a rolling update policy."""
+        return () if after.get("RollingUpdate") else LAUNCH_ONLY
+
+    async def create(self, task: Task) -> str:
+        """As its launch configuration says."""
+        given = task.properties
+        configuration = await made(task, given["LaunchConfigurationName"], LAUNCH)
+        task.row = {**task.row, "metadata": configuration["metadata"]}
+        launch = configuration["properties"]
+        whole: dict[str, Any] = {name: launch[name] for name in OF_LAUNCH}
+        whole["Tags"] = [{name: one[name] for name in ("Key", "Value")} for one in given["Tags"]]
+        if subnets := given["SubnetIds"]:
+            interface = {"SubnetId": subnets[int(task.row["name"]) % len(subnets)]}
+            for name, ours in (
+                ("AssociatePublicIpAddress", "AssociatePublicIpAddress"),
+                ("SecurityGroups", "GroupSet"),
+            ):
+                if launch[name] is not None:
+                    interface[ours] = launch[name]
+            whole["NetworkInterfaces"] = [interface]
+        else:
+            whole["SecurityGroups"] = launch["SecurityGroups"]
+        task.properties = Instance().checked(whole, "Properties")
+        return await super().create(task)
+
+    async def gives_room(self, task: Task) -> bool:
+        """It holds nothing that its template names."""
+        del task
+        return True
+
+
+class Instances(AutoScalingGroup):
+    """A group of them."""
+
+    attributes: ClassVar = {"InstanceList": "their addresses, with commas between"}
+
+    async def fetch(self, task: Task) -> dict[str, Any]:
+        """Return the definition of new members, for `task.data`. Raises NotFound."""
+        definition = task.properties["resource"]
+        properties = definition["properties"]
+        member_type = _mapped_member_type(task)
+        if member_type is None:
+            rolling = {"RollingUpdate": True} if ROLLING in self.policy(task) else {}
+            return {MEMBER_DEFINITION: {**definition, "properties": properties | rolling}}
+        configuration = await made(task, properties["LaunchConfigurationName"], LAUNCH)
+        launch = {**configuration["properties"], "Tags": properties["Tags"]}
+        if subnets := properties.get("SubnetIds"):
+            launch["SubnetId"] = subnets[0]  # Heat also uses only the first subnet.
+        member = {
+            "type": member_type,
+            "properties": {name: value for name, value in launch.items() if value},
+            "metadata": configuration["metadata"],
+        }
+        return {MEMBER_DEFINITION: member}
+
+    async def prepare(self, task: Task) -> None:
+        """Resolve the member definition, then validate the nested stack."""
+        task.data |= await self.fetch(task)
+        await super().prepare(task)
+
+    async def plan(self, task: Task) -> None:
+        """Resolve the member definition, and pin the members that the update must not change."""
+        task.data |= await self.fetch(task)
+        task.data[PINNED] = {}
+        definition = task.data[MEMBER_DEFINITION]
+        if definition["type"] != MEMBER and ROLLING not in self.policy(task):
+            members = (await self.inner(task))["wanted"]["template"]["resources"]
+            task.data[PINNED] = {
+                name: _with_tags_of(definition, member)
+                for name, member in members.items()
+                if member["type"] == definition["type"]
+            }
+        await super().plan(task)
+
+    async def tell(self, task: Task) -> dict[str, Any]:
+        """With their addresses."""
+        found = await super().tell(task)
+        addresses = [one.get("PublicIp", "") for one in found[MEMBERS].values()]
+        return {**found, "InstanceList": ",".join(addresses)}
+
+
+def _mapped_member_type(task: Task) -> str | None:
+    """Return the member type if the resource registry overrides it, otherwise None."""
+    environment = stacks.wanted_of(task.stack["wanted"]).environment
+    nested = Environment(resource_registry=environment.within(task.row["name"], task.row["kind"]))
+    for name in (SCALED_RESOURCE, INSTANCE):
+        if nested.type_of("0", name) not in {name, INSTANCE}:
+            return name
+    return None
+
+
+def _with_tags_of(definition: Mapping[str, Any], member: Mapping[str, Any]) -> dict[str, Any]:
+    properties = {name: value for name, value in member["properties"].items() if name != "Tags"}
+    if tags := definition["properties"].get("Tags"):
+        properties["Tags"] = tags
+    return {"type": member["type"], "properties": properties, "metadata": member["metadata"]}
+
+
+class Group(Instances):
+    """AWS::AutoScaling::AutoScalingGroup."""
+
+    words: ClassVar = {
+        "MinSize": Property("integer", required=True, change=IN_PLACE),
+        "MaxSize": Property("integer", required=True, change=IN_PLACE),
+        "DesiredCapacity": Property("integer", change=IN_PLACE),
+        "LaunchConfigurationName": Property(required=True, change=IN_PLACE),
+        "AvailabilityZones": Property("list", change=IN_PLACE),
+        "VPCZoneIdentifier": Property("list", change=IN_PLACE),
+        "Cooldown": Property("integer", default=0, change=IN_PLACE),
+        "Tags": TAGS,
+        **not_built("HealthCheckGracePeriod", "HealthCheckType", "InstanceId", "LoadBalancerNames"),
+    }
+    attributes: ClassVar = {**AutoScalingGroup.attributes, **Instances.attributes}
+
+    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
+        """As a scaling group of our own. Heat's tags do not say whether instances get them: they do."""
+        found = self.taken(self.words, given, place)
+        tags = found["Tags"]
+        if not has_unknown(tags):
+            every = [
+                parts(one, ("Key", "Value", "PropagateAtLaunch"), f"{place}.Tags") for one in tags
+            ]
+            tags = [one for one in every if str(one.get("PropagateAtLaunch")).lower() != "false"]
+        member = {
+            "LaunchConfigurationName": found["LaunchConfigurationName"],
+            "SubnetIds": found["VPCZoneIdentifier"],
+            "Tags": tags,
+        }
+        native = {
+            "min_size": found["MinSize"],
+            "max_size": found["MaxSize"],
+            "desired_capacity": found["DesiredCapacity"],
+            "cooldown": found["Cooldown"],
+            "resource": {"type": MEMBER, "properties": member},
+        }
+        return super().checked(native, place)
+
+
+class InstanceGroup(Instances):
+    """OS::Heat::InstanceGroup: as many instances as its template says."""
+
+    words: ClassVar = {
+        "AvailabilityZones": Property("list", required=True, change=IN_PLACE),
+        "LaunchConfigurationName": Property(required=True, change=IN_PLACE),
+        "Size": Property("integer", required=True, change=IN_PLACE),
+        "Tags": TAGS,
+        **not_built("LoadBalancerNames"),
+    }
+
+    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
+        """As a scaling group of our own that never scales."""
+        found = self.taken(self.words, given, place)
+        member = {"LaunchConfigurationName": found["LaunchConfigurationName"]}
+        native = dict.fromkeys(("min_size", "max_size", "desired_capacity"), found["Size"])
+        native["resource"] = {"type": MEMBER, "properties": {**member, "Tags": found["Tags"]}}
+        return super().checked(native, place)
+
+
+class Policy(ScalingPolicy):
+    """AWS::AutoScaling::ScalingPolicy."""
+
+    words: ClassVar = {
+        "AutoScalingGroupName": Property(required=True, change=REPLACE),
+        "AdjustmentType": Property(required=True, allowed=tuple(ADJUSTMENTS), change=IN_PLACE),
+        "ScalingAdjustment": Property("number", required=True, change=IN_PLACE),
+        "MinAdjustmentMagnitude": Property("integer", change=IN_PLACE),
+        "MinAdjustmentStep": Property("integer", description="its older name", change=IN_PLACE),
+        "Cooldown": Property("number", default=0, change=IN_PLACE),
+    }
+    attributes: ClassVar = {"AlarmUrl": "where to ask for it"}
+
+    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
+        """As a policy of our own."""
+        found = self.taken(self.words, given, place)
+        native = {
+            "auto_scaling_group_id": found["AutoScalingGroupName"],
+            "adjustment_type": ADJUSTMENTS.get(found["AdjustmentType"], found["AdjustmentType"]),
+            "scaling_adjustment": found["ScalingAdjustment"],
+            "min_adjustment_step": found["MinAdjustmentMagnitude"] or found["MinAdjustmentStep"],
+            "cooldown": found["Cooldown"],
+        }
+        return super().checked(native, place)
+
+    async def tell(self, task: Task) -> dict[str, Any]:
+        """Where it hears."""
+        return {"AlarmUrl": self.url(task)}
+
+
+KINDS: dict[str, Kind] = {
+    AMAZON_GROUP: Group(),
+    LAUNCH: LaunchConfiguration(),
+    MEMBER: Member(),
+    "OS::Heat::InstanceGroup": InstanceGroup(),
+    "AWS::AutoScaling::ScalingPolicy": Policy(),
+}

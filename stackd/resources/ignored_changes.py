@@ -1,0 +1,48 @@
+"""Property changes that an update stores but does not apply, such as ignored user data.
+
+The resource still has the earlier value. A rollback or an update that requests this value again
+must not replace or rebuild the resource, whatever its update policy is.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping
+from typing import Any
+
+from core.sql.rows import Row
+from stackd.resources.base import Kind, Task
+from stackd.template.functions import has_unknown
+
+# Key in a resource's data: by property name, a digest of the value that is still in effect.
+IN_EFFECT = "in_effect"
+
+
+def record(task: Task, kind: Kind, requested: Mapping[str, Any]) -> None:
+    """Store in `task.data` which values stay in effect after an in-place update to `requested`."""
+    in_effect = dict(task.data.pop(IN_EFFECT, {}))
+    ignored = kind.ignored(requested)
+    for name in {*ignored, *in_effect}:
+        stored = task.row["properties"].get(name)
+        if stored == requested.get(name):
+            continue
+        if name in ignored:
+            in_effect.setdefault(name, _digest(stored))
+        else:
+            del in_effect[name]
+    if in_effect:
+        task.data[IN_EFFECT] = in_effect
+
+
+def still_in_effect(row: Row, requested: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the `requested` values that the resource `row` kept through an ignored change."""
+    return {
+        name: requested.get(name)
+        for name, digest in row["data"].get(IN_EFFECT, {}).items()
+        if not has_unknown(requested.get(name)) and digest == _digest(requested.get(name))
+    }
+
+
+def _digest(value: Any) -> str:
+    return hashlib.sha256(json.dumps(value, sort_keys=True).encode()).hexdigest()

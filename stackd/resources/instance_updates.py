@@ -1,0 +1,152 @@
+"""In-place updates of `AWS::EC2::Instance`: security groups, interfaces and volumes.
+
+Reference: the "Update requires" entries of the AWS CloudFormation User Guide.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Mapping, Sequence
+from typing import Any
+from urllib.parse import quote
+
+from core.errors import Conflict, NotFound
+from core.sql.rows import Row
+from stackd.resources.amazon_network import outer_network
+from stackd.resources.base import Task
+from stackd.resources.network import BASE as NETWORKS
+from stackd.resources.network import group
+from stackd.resources.volume import SERVERS, SHARES, Volume
+
+Entries = Sequence[Mapping[str, Any]]
+
+# Key in the resource's data: {"attach": {volume ID: device}, "detach": [volume ID]}.
+VOLUME_PLAN = "volume_plan"
+# How long to wait for a volume that the same update may be detaching from another instance.
+HANDOVER_US = 120_000_000
+
+
+def differ_only_in_termination(before: Entries, after: Entries) -> bool:
+    """Return True if two `BlockDeviceMappings` differ at most in `DeleteOnTermination`."""
+
+    def disks(mappings: Entries) -> dict[Any, dict[str, str]]:
+        return {
+            mapping.get("DeviceName"): {
+                name: str(value)
+                for name, value in (mapping.get("Ebs") or {}).items()
+                if name != "DeleteOnTermination"
+            }
+            for mapping in mappings
+        }
+
+    return disks(before) == disks(after)
+
+
+def moves_device(before: Entries, after: Entries) -> bool:
+    """Return True if a volume is in both `Volumes` lists, with different device names."""
+    old, new = _devices(before), _devices(after)
+    return any(old[volume_id] != new[volume_id] for volume_id in old.keys() & new.keys())
+
+
+def _devices(volumes: Entries | None) -> dict[str, str | None]:
+    return {str(volume.get("VolumeId")): volume.get("Device") for volume in volumes or ()}
+
+
+def plan_volumes(task: Task) -> None:
+    """Store in `task.data` which volumes `sync_volumes` must attach and detach."""
+    requested = _devices(task.properties["Volumes"])
+    unfinished = task.data.get(VOLUME_PLAN, {}).get("detach", ())
+    previous = {*_devices(task.row["properties"]["Volumes"]), *unfinished}
+    task.data[VOLUME_PLAN] = {"attach": requested, "detach": sorted(previous - requested.keys())}
+
+
+async def sync_volumes(task: Task) -> bool:
+    """Start the next step of the volume plan. Return True if the plan is complete.
+
+    Raises:
+        Refused: A volume does not exist or cannot be attached.
+    """
+    plan = task.data.get(VOLUME_PLAN)
+    if plan is None:
+        return True
+    path = f"{SERVERS}/{task.id}/os-volume_attachments"
+    attached = {entry["volumeId"] for entry in (await task.ask("GET", path))["volumeAttachments"]}
+    for volume_id in attached.intersection(plan["detach"]):
+        if (await _volume(task, volume_id))["status"] == "in-use":
+            with contextlib.suppress(Conflict):  # The server is busy; the next pass retries.
+                await task.ask("DELETE", f"{path}/{volume_id}", version=SHARES)
+        return False
+    for volume_id, device in plan["attach"].items():
+        volume = await _volume(task, volume_id)
+        if volume_id in attached:
+            if volume["status"] in {"reserved", "attaching"}:
+                return False
+            continue
+        is_free = volume["status"] == "available" or volume["multiattach"]
+        if is_free or task.service.now_us() > task.row["updated_us"] + HANDOVER_US:
+            body = {"volumeId": volume_id} | ({"device": device} if device else {})
+            with contextlib.suppress(Conflict):  # The server is busy; the next pass retries.
+                await task.ask("POST", path, {"volumeAttachment": body}, version=SHARES)
+        return False
+    return True
+
+
+async def _volume(task: Task, volume_id: str) -> Row:
+    return dict((await task.ask("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"])
+
+
+async def set_security_groups(task: Task, names: Sequence[str]) -> None:
+    """Give all ports of the instance exactly these security groups (names or IDs)."""
+    requested = {await group(task, name) for name in names}
+    ports = (await task.ask("GET", f"{NETWORKS}/ports?device_id={task.id}"))["ports"]
+    current = {group_id for port in ports for group_id in port["security_groups"]}
+    for action, group_ids in (("add", requested), ("remove", current - requested)):
+        for group_id in sorted(group_ids):
+            body = {f"{action}SecurityGroup": {"name": group_id}}
+            await task.ask("POST", f"{SERVERS}/{task.id}/action", body)
+
+
+async def attached_interfaces(task: Task) -> list[Row]:
+    """Return the instance's interface attachments as the Compute API lists them."""
+    reply = await task.ask("GET", f"{SERVERS}/{task.id}/os-interface")
+    return list(reply["interfaceAttachments"])
+
+
+async def update_port(task: Task, port_id: str, interface: Mapping[str, Any]) -> None:
+    """Apply `GroupSet` and `AssociatePublicIpAddress` to a port that the instance keeps."""
+    groups = [await group(task, name) for name in interface.get("GroupSet") or ["default"]]
+    await task.ask("PUT", f"{NETWORKS}/ports/{port_id}", {"port": {"security_groups": groups}})
+    is_public = str(interface.get("AssociatePublicIpAddress")).lower()
+    addresses = await _floating_ips(task, port_id)
+    if is_public == "true" and not addresses:
+        body = {"floating_network_id": await outer_network(task), "port_id": port_id}
+        reply = await task.ask("POST", f"{NETWORKS}/floatingips", {"floatingip": body})
+        task.data["addresses"] = [*task.data["addresses"], reply["floatingip"]["id"]]
+    elif is_public == "false":
+        await _release_own(task, addresses)
+
+
+async def move_floating_ips(task: Task, leaving: Sequence[str], ports: Sequence[str]) -> None:
+    """Move Elastic IPs from the `leaving` ports to the first of `ports`.
+
+    Public addresses that the instance allocated for those ports are released.
+    """
+    for port_id in leaving:
+        addresses = await _floating_ips(task, port_id)
+        elastic = [address for address in addresses if address not in task.data["addresses"]]
+        await _release_own(task, addresses)
+        for address in elastic if ports else ():
+            body = {"floatingip": {"port_id": ports[0]}}
+            await task.ask("PUT", f"{NETWORKS}/floatingips/{address}", body)
+
+
+async def _floating_ips(task: Task, port_id: str) -> list[str]:
+    reply = await task.ask("GET", f"{NETWORKS}/floatingips?port_id={port_id}")
+    return [address["id"] for address in reply["floatingips"]]
+
+
+async def _release_own(task: Task, addresses: Sequence[str]) -> None:
+    for address in set(addresses).intersection(task.data["addresses"]):
+        with contextlib.suppress(NotFound):
+            await task.ask("DELETE", f"{NETWORKS}/floatingips/{address}")
+    task.data["addresses"] = sorted(set(task.data["addresses"]) - set(addresses))

@@ -1,0 +1,131 @@
+"""Comparison of properties by the objects that they refer to, instead of by their spelling.
+
+Changing an image from its name to its ID, or `network_id` to `network`, changes nothing. Heat
+achieves the same with its translation rules.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from core.errors import Refused
+from stackd.resources.base import ID, Kind, Property, Task, is_empty
+from stackd.resources.registry import is_same_type, kind_of
+from stackd.template.functions import has_unknown
+
+# Key in a resource's data: the ID that each name had when it was applied, by "type:name".
+# The name may since have been changed, or reused for another object.
+RESOLVED = "resolved"
+IDENTITY_TYPES = ("domain", "group", "project", "user")
+COLLECTIONS = {
+    "flavor": "/compute/v2.1/flavors",
+    "image": "/image/v2/images?limit=1000",
+    "security_group": "/network/v2.0/security-groups",
+    "volume_type": "/volume/v3/types",
+    **{
+        name: f"/network/v2.0/{name}s"
+        for name in ("network", "port", "router", "subnet", "subnetpool")
+    },
+    **{name: f"/identity/v3/{name}s" for name in IDENTITY_TYPES},
+}
+
+
+def has_references(schemas: Mapping[str, Property]) -> bool:
+    """Return True if a property in `schemas`, or a part of one, refers to another object."""
+    return any(schema.refers or has_references(schema.parts or {}) for schema in schemas.values())
+
+
+class _Resolver:
+    """Converter of property values to a canonical form with IDs and without aliases."""
+
+    def __init__(self, task: Task, recorded: Mapping[str, str]) -> None:
+        self._task, self._recorded = task, recorded
+        self.resolved: dict[str, str] = {}
+        self.literal_ids: set[str] = set()
+
+    async def canonical(
+        self, schemas: Mapping[str, Property], values: Mapping[str, Any]
+    ) -> dict[str, Any]:
+        """Return the canonical form of `values`, without the empty ones."""
+        result = {}
+        for name, value in values.items():
+            schema = schemas.get(name, Property())
+            if not is_empty(value) or value is False:
+                result[schema.alias_of or name] = await self._value(schema, value)
+        return result
+
+    async def _value(self, schema: Property, value: Any) -> Any:
+        if isinstance(value, list) and (schema.refers or schema.parts):
+            items = [await self._value(schema, item) for item in value]
+            return sorted(items, key=str) if schema.refers else items
+        if isinstance(value, dict) and schema.parts:
+            return await self.canonical(schema.parts, value)
+        if isinstance(value, str) and schema.refers:
+            return await self._id_of(schema.refers, value)
+        return value
+
+    async def _id_of(self, object_type: str, name: str) -> str:
+        if ID.fullmatch(name) and (name != "default" or object_type == "domain"):
+            self.literal_ids.add(name)
+            return name
+        key = f"{object_type}:{name}"
+        try:
+            self.resolved[key] = self._recorded.get(key) or await self._task.find(
+                COLLECTIONS[object_type],
+                f"{object_type}s",
+                name,
+                as_admin=object_type in IDENTITY_TYPES,
+            )
+        except Refused:  # Compared by spelling. Applying the property reports the lookup error.
+            return name
+        return self.resolved[key]
+
+
+async def record(task: Task, kind: Kind) -> None:
+    """Store in `task.data` the IDs behind the names in `task.properties`.
+
+    An earlier name stays recorded while the resource refers to its object, because a rollback
+    requests that name again.
+
+    Raises:
+        Unavailable: A service that resolves names does not respond.
+    """
+    if has_references(kind.properties):
+        recorded = task.data.pop(RESOLVED, {})
+        resolver = _Resolver(task, recorded)
+        await resolver.canonical(kind.properties, task.properties)
+        in_use = {*resolver.literal_ids, *resolver.resolved.values()}
+        earlier = {key: object_id for key, object_id in recorded.items() if object_id in in_use}
+        if resolved := earlier | resolver.resolved:
+            task.data[RESOLVED] = resolved
+
+
+async def unchanged(task: Task, target: str, requested: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the `requested` properties that are only spelled differently from the stored ones.
+
+    Args:
+        task: The existing resource with its stored properties.
+        target: The requested resource type, after the resource registry is applied.
+        requested: The requested properties. Values may be UNKNOWN.
+
+    Raises:
+        Unavailable: A service that resolves names does not respond.
+    """
+    if task.row["physical_id"] is None or not is_same_type(task.row["kind"], target):
+        return {}
+    schemas = kind_of(target, task.row["name"]).properties
+    spellings: dict[str, list[str]] = {}
+    for name, schema in schemas.items():
+        if has_references({name: schema}):
+            spellings.setdefault(schema.alias_of or name, []).append(name)
+    resolver = _Resolver(task, task.data.get(RESOLVED, {}))
+    result: dict[str, Any] = {}
+    for names in spellings.values():
+        before = {name: task.properties.get(name) for name in names}
+        after = {name: requested.get(name) for name in names}
+        if before == after or has_unknown(after):
+            continue
+        if await resolver.canonical(schemas, before) == await resolver.canonical(schemas, after):
+            result |= after
+    return result

@@ -1,0 +1,223 @@
+"""Groups that grow and shrink: a policy changes the size of its group each time that its address is asked to.
+
+The size that a policy has set stays when the template changes, within the group's bounds.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from typing import Any, ClassVar
+
+from core.errors import NotFound, Refused
+from core.sql import rows
+from core.sql.database import Connection
+from core.sql.rows import Row
+from stackd import abandon_adopt, restore
+from stackd.db import stacks
+from stackd.fault import TemplateFault
+from stackd.resources.base import IN_PLACE, REPLACE, Kind, Property, Task
+from stackd.resources.nested import BATCHES, GROUP_MAX, ROLLING, ResourceGroup
+from stackd.resources.wait_conditions import Handle
+from stackd.template.functions import UNKNOWN
+
+AMAZON_GROUP = "AWS::AutoScaling::AutoScalingGroup"
+CHANGE, EXACT, PERCENT = "change_in_capacity", "exact_capacity", "percent_change_in_capacity"
+# Keys in the data of a group of instances: the definition of new members, and by member name the
+# definitions that predate a change of the launch configuration.
+MEMBER_DEFINITION, PINNED = "member_definition", "pinned"
+
+
+class AutoScalingGroup(ResourceGroup):
+    """OS::Heat::AutoScalingGroup."""
+
+    properties: ClassVar = {
+        "resource": Property("map", required=True, change=IN_PLACE),
+        "min_size": Property("integer", required=True, change=IN_PLACE),
+        "max_size": Property("integer", required=True, change=IN_PLACE),
+        "desired_capacity": Property("integer", change=IN_PLACE),
+        "cooldown": Property("integer", default=0, change=IN_PLACE),
+        "rolling_updates": BATCHES,
+    }
+    attributes: ClassVar = {
+        "current_size": "",
+        "outputs_list": "of an attribute, the values of all",
+        "outputs": "the same by the members' names",
+        "refs": "what stands for each",
+        "refs_map": "the same by name",
+    }
+
+    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
+        """Bounds that fit together."""
+        found = super().checked(given, place)
+        least, most = found["min_size"], found["max_size"]
+        if UNKNOWN in (least, most, found["desired_capacity"]):
+            return found
+        if not 0 <= least <= most <= GROUP_MAX:
+            raise TemplateFault(
+                f"MinSize can not be greater than MaxSize, nor that than {GROUP_MAX}", place
+            )
+        wanted = found["desired_capacity"]
+        if wanted is not None and not least <= wanted <= most:
+            raise TemplateFault("DesiredCapacity must be between MinSize and MaxSize", place)
+        return found
+
+    def size(self, task: Task) -> int:
+        """How many there are to be."""
+        given = task.properties
+        wanted = task.data.get("size", given["desired_capacity"])
+        return int(max(given["min_size"], min(given["max_size"], wanted or 0)))
+
+    def policy(self, task: Task) -> Mapping[str, Any]:
+        """Its property counts."""
+        given = task.properties.get("rolling_updates")
+        return super().policy(task) if given is None else {ROLLING: given}
+
+    def members(self, task: Task) -> tuple[int, Mapping[str, Any], str, set[str]]:
+        """As a group of like resources; the oldest stay longest."""
+        definition = task.data.get(MEMBER_DEFINITION) or task.properties["resource"]
+        return self.size(task), definition, "%index%", set()
+
+    def resources(self, task: Task) -> dict[str, Any]:
+        """Return the member definitions by name. Pinned members keep their definition."""
+        pinned = task.data.get(PINNED, {})
+        members = super().resources(task)
+        return {name: pinned.get(name, definition) for name, definition in members.items()}
+
+    async def plan(self, task: Task) -> None:
+        """A size that could not be reached is given up."""
+        before = task.data.pop("before", None)
+        if task.row["status"] == stacks.FAILED and before is not None:
+            task.data["size"] = before
+        if pinned := task.data.get(PINNED):
+            names = {row["name"] for row in await self.held(task)}
+            task.data[PINNED] = {name: pinned[name] for name in pinned.keys() & names}
+        await super().plan(task)
+
+    async def tell(self, task: Task) -> dict[str, Any]:
+        """With its size."""
+        found = await super().tell(task)
+        return {**found, "current_size": len(found["refs"])}
+
+
+class ScalingPolicy(Handle):
+    """OS::Heat::ScalingPolicy."""
+
+    properties: ClassVar = {
+        "auto_scaling_group_id": Property(required=True, change=REPLACE),
+        "adjustment_type": Property(
+            required=True, allowed=(CHANGE, EXACT, PERCENT), change=IN_PLACE
+        ),
+        "scaling_adjustment": Property("number", required=True, change=IN_PLACE),
+        "min_adjustment_step": Property("integer", least=0, change=IN_PLACE),
+        "cooldown": Property("number", default=0, change=IN_PLACE),
+    }
+    attributes: ClassVar = {"alarm_url": "where to ask for it", "signal_url": "the same"}
+
+    async def tell(self, task: Task) -> dict[str, Any]:
+        """Where it hears."""
+        return dict.fromkeys(("alarm_url", "signal_url"), self.url(task))
+
+    def heard(self, data: Row, payload: Mapping[str, Any]) -> tuple[Row, str]:
+        """Whatever it is told, unless an alarm says that all is well."""
+        state = str(payload.get("current") or payload.get("state") or "alarm").lower()
+        if state != "alarm":
+            raise Refused("NoAction", f"there is nothing to do for an alarm in state {state[:40]}")
+        return data, "alarm state changed"
+
+    async def follow(self, db: Connection, task: Task) -> None:
+        """Change the group's size, unless it has just been changed."""
+        row, owner = await _group(db, task)
+        service, given = task.service, task.properties
+        since_s = (service.now_us() - row["data"].get("scaled_us", 0)) / 1e6
+        if since_s < max(given["cooldown"] or 0, row["properties"]["cooldown"] or 0):
+            return
+        group = Task(service, owner, row, row["properties"])
+        reached = group.data.pop("before", None)
+        if row["status"] == stacks.FAILED and reached is not None:
+            group.data["size"] = reached
+        before = GROUP.size(group)
+        group.data["size"] = after = adjusted(before, given)
+        after = group.data["size"] = GROUP.size(group)
+        if after == before:
+            return
+        group.data["scaled_us"] = service.now_us()
+        await GROUP.update(group, {})
+        group.data["before"] = before
+        columns = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS, "data": group.data}
+        await rows.update(db, stacks.RESOURCES, row["id"], columns)
+        await stacks.note(db, service, owner, {**row, **columns, "reason": f"{before} -> {after}"})
+        while True:  # all around it are being changed, too
+            changes: Row = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
+            changes |= {"reason": f"{row['name']} is scaled", "begun_us": service.now_us()}
+            changes["former"] = owner["wanted"]  # a failure goes back to this, not to an older one
+            await stacks.change(db, service, owner, **changes)
+            if owner["owner_id"] is None:
+                break
+            inside, owner = owner["id"], await stacks.get(db, owner["owner_id"])
+            _check_rest(owner)
+            held = await stacks.resources_of(db, owner["id"])
+            for one in held:
+                if one["physical_id"] == inside:
+                    again = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
+                    await rows.update(db, stacks.RESOURCES, one["id"], again)
+        await stacks.go_on(db, service, owner)
+
+
+async def _group(db: Connection, task: Task) -> tuple[Row, Row]:
+    """The resource that a policy scales, and its stack, which rests. Raises NotFound, Refused."""
+    name = task.properties["auto_scaling_group_id"]
+    found = [
+        row
+        for row in await rows.among(db, stacks.RESOURCES, "physical_id", [name], "created_us")
+        if row["kind"] in {"OS::Heat::AutoScalingGroup", AMAZON_GROUP} and not row["replaced"]
+    ]
+    owner = await stacks.get(db, found[0]["stack_id"]) if found else None
+    if owner is None or owner["project_id"] != task.stack["project_id"]:
+        raise NotFound("NotFound", f"there is no group {name[:80]}")
+    _check_rest(owner)
+    return found[0], owner
+
+
+def _check_rest(owner: Row) -> None:
+    """Raise Refused for a stack that is being changed, is on its way out, suspended or half restored: an alarm brings nothing back."""
+    if owner["status"] == stacks.IN_PROGRESS:
+        raise Refused("ActionInProgress", f"{owner['name']} is just being changed")
+    is_half_restored = restore.of(owner["wanted"]).get("mark")
+    if owner["action"] in {stacks.DELETE, stacks.SUSPEND} or is_half_restored:
+        raise Refused("NoAction", f"{owner['name']} is in {owner['action']}_{owner['status']}")
+    if _has_unfinished_update(owner):  # Scaling would resume the update, including its deletions.
+        text = (
+            f"Cannot scale a group of stack {owner['name']}: its last update failed or was "
+            "cancelled. Update the stack first."
+        )
+        raise Refused("NoAction", text)
+
+
+def _has_unfinished_update(stack: Row) -> bool:
+    is_failed = (stack["action"], stack["status"]) == (stacks.UPDATE, stacks.FAILED)
+    if not is_failed or stack["owner_id"] is not None or stack["former"] is None:
+        return False
+    return any(stack["former"][part] != stack["wanted"][part] for part in abandon_adopt.PARTS)
+
+
+def adjusted(size: int, given: Mapping[str, Any]) -> int:
+    """The size of a group after a policy. Pure."""
+    step = given["scaling_adjustment"]
+    if given["adjustment_type"] == EXACT:
+        return int(step)
+    if given["adjustment_type"] == CHANGE:
+        return size + int(step)
+    delta = size * step / 100
+    rounded = math.copysign(math.floor(abs(delta)) if abs(delta) >= 1 else 1, step)
+    least = given["min_adjustment_step"]
+    if least and abs(rounded) < least:
+        rounded = math.copysign(least, step)
+    return size + int(rounded)
+
+
+GROUP = AutoScalingGroup()
+KINDS: dict[str, Kind] = {
+    "OS::Heat::AutoScalingGroup": GROUP,
+    "OS::Heat::ScalingPolicy": ScalingPolicy(),
+}

@@ -1,0 +1,375 @@
+"""`OS::Cinder::*`: volumes, and their attachments to servers."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import Collection, Mapping
+from typing import Any, ClassVar
+from urllib.parse import quote
+
+from core.errors import Conflict, NotFound, Refused, Unavailable
+from stackd.db.stacks import CREATE, SNAPSHOT, named
+from stackd.fault import TemplateFault
+from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED, Property, Task, not_built
+from stackd.resources.identity import PROJECTS
+from stackd.resources.rest_resource import ApiKind, told
+
+BASE = "/volume/v3"
+GROWS_IN_USE = "volume 3.42"
+SHARES = "compute 2.60"  # earlier ones give no server a volume that another has
+BACKUPS, IMAGES = f"{BASE}/backups", "/image/v2/images"
+SERVERS = "/compute/v2.1/servers"
+
+
+class Volume(ApiKind):
+    """OS::Cinder::Volume."""
+
+    path, singular = f"{BASE}/volumes", "volume"
+    version = "volume 3.47"  # earlier ones pass over `backup_id`, and make an empty volume
+    busy = frozenset({"creating", "downloading", "extending", "restoring-backup"})
+    failed = frozenset({"error", "error_extending", "error_restoring"})
+    held = busy | {"attaching", "detaching", "reserved", "uploading", "backing-up", "retyping"}
+    names: ClassVar = {"image": "imageRef"}
+    attributes: ClassVar = told(
+        "attachments",
+        "attachments_list",
+        "availability_zone",
+        "bootable",
+        "created_at",
+        "display_description",
+        "display_name",
+        "encrypted",
+        "metadata",
+        "metadata_values",
+        "multiattach",
+        "size",
+        "snapshot_id",
+        "source_volid",
+        "status",
+        "volume_type",
+    )
+    properties: ClassVar = {
+        "name": Property(change=IN_PLACE),
+        "description": Property(change=IN_PLACE),
+        "size": Property("integer", change=IN_PLACE, least=1),
+        "image": Property(change=REPLACE, refers="image"),
+        "imageRef": Property(change=REPLACE, refers="image", alias_of="image"),
+        "snapshot_id": Property(change=REPLACE),
+        "source_volid": Property(change=REPLACE),
+        "backup_id": Property(change=UNSUPPORTED),
+        "volume_type": Property(change=IN_PLACE),
+        "availability_zone": Property(change=REPLACE),
+        "metadata": Property("map", default={}, change=IN_PLACE),
+        "multiattach": Property("boolean", change=REPLACE),
+        "read_only": Property("boolean", change=IN_PLACE),
+        **not_built("scheduler_hints"),
+    }
+    left_out: ClassVar = frozenset({"read_only"})
+    told_as: ClassVar = {
+        "attachments_list": "attachments",
+        "display_description": "description",
+        "display_name": "name",
+        "metadata_values": "metadata",
+    }
+
+    def can_be_copied(self, properties: Mapping[str, Any]) -> bool:
+        """By a backup."""
+        del properties
+        return True
+
+    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+        """Its image by name as well."""
+        found = await super().body(task, properties)
+        if "metadata" in found:
+            found["metadata"] = {name: str(one) for name, one in found["metadata"].items()}
+        if "imageRef" in found:
+            found["imageRef"] = await image(task, found["imageRef"])
+        return found
+
+    def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
+        """Return the update behaviours. Removing `backup_id` leaves the volume as it is."""
+        changes = super().change(before, after)
+        if not after.get("backup_id"):
+            changes.pop("backup_id", None)
+        return changes
+
+    def ignored(self, after: Mapping[str, Any]) -> Collection[str]:
+        """Return `backup_id` if `after` omits it."""
+        return () if after.get("backup_id") else ("backup_id",)
+
+    async def remove(self, task: Task) -> None:
+        """Start the deletion, unless one is already in progress.
+
+        Raises:
+            Conflict: The volume is busy, or its servers or snapshots are still being deleted.
+        """
+        volume = await self.seen(task)
+        if volume["status"] == "deleting":
+            return
+        for attachment in volume["attachments"]:
+            if await _is_server_deleting(task, attachment["server_id"]):
+                raise Conflict("Busy", f"server {attachment['server_id']} is still being deleted")
+        snapshots = (await task.ask("GET", f"{BASE}/snapshots?volume_id={task.id}"))["snapshots"]
+        if snapshots and all(snapshot["status"] == "deleting" for snapshot in snapshots):
+            raise Conflict("Busy", "its snapshots are still being deleted")
+        await super().remove(task)
+
+    async def is_ready(self, task: Task) -> bool:
+        """A new one can be made read-only once it is there."""
+        if not await super().is_ready(task):
+            return False
+        if task.row["action"] == CREATE and task.properties["read_only"] is not None:
+            await self._protect(task)
+        return True
+
+    async def _protect(self, task: Task) -> None:
+        body = {"os-update_readonly_flag": {"readonly": bool(task.properties["read_only"])}}
+        await task.ask("POST", f"{self.path}/{task.id}/action", body)
+
+    async def _retype(self, task: Task, name: str) -> None:
+        """Its data stays; a type that it has by another name is no other one."""
+        kind = await task.find(f"{BASE}/types", "volume_types", name)
+        wanted = (await task.ask("GET", f"{BASE}/types/{kind}"))["volume_type"]["name"]
+        if wanted != (await self.seen(task))["volume_type"]:
+            body = {"os-retype": {"new_type": wanted, "migration_policy": "never"}}
+            await task.ask("POST", f"{self.path}/{task.id}/action", body)
+
+    async def act(self, task: Task, action: str) -> None:
+        """A backup of it, attached or not. Raises Unavailable while another is being made."""
+        if action != SNAPSHOT:
+            await super().act(task, action)
+            return
+        seen = await self.seen(task)
+        if seen["status"] == "backing-up":
+            raise Unavailable("Busy", "it is in status backing-up")
+        body = {"volume_id": task.id, "name": task.own_name(), "force": True}
+        made = (await task.ask("POST", BACKUPS, {"backup": body}))["backup"]["id"]
+        held = {"path": BACKUPS, "id": made, "property": "backup_id"}
+        sources = ("image", "imageRef", "snapshot_id", "backup_id")
+        held["instead_of"] = {name: task.properties[name] for name in sources}
+        task.data["snapshot"] = {**held, "size": seen["size"]}
+
+    async def has_acted(self, task: Task, action: str) -> bool:
+        """When the backup is there."""
+        if action != SNAPSHOT:
+            return await super().has_acted(task, action)
+        path = f"{BACKUPS}/{task.data['snapshot']['id']}"
+        seen = (await task.ask("GET", path))["backup"]
+        if seen["status"] == "error":
+            raise Refused("Failed", str(seen.get("fail_reason") or "its backup has failed"))
+        return bool(seen["status"] == "available")
+
+    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+        """Its size, its type and whether it can be written have actions of their own."""
+        if changed.get("size"):
+            body = {"os-extend": {"new_size": changed["size"]}}
+            await task.ask("POST", f"{self.path}/{task.id}/action", body, version=GROWS_IN_USE)
+        if "volume_type" in changed:
+            await self._retype(task, changed["volume_type"] or "__DEFAULT__")
+        if "read_only" in changed:
+            await self._protect(task)
+        own = {"size", "volume_type", "read_only"}
+        await super().update(task, {name: one for name, one in changed.items() if name not in own})
+
+
+class VolumeAttachment(ApiKind):
+    """OS::Cinder::VolumeAttachment."""
+
+    path, singular = f"{BASE}/volumes", "volume"
+    is_association = True
+    properties: ClassVar = {
+        "instance_uuid": Property(required=True, change=REPLACE),
+        "volume_id": Property(required=True, change=REPLACE),
+        "mountpoint": Property(change=REPLACE),
+    }
+
+    def _path(self, task: Task) -> str:
+        return f"{SERVERS}/{task.properties['instance_uuid']}/os-volume_attachments"
+
+    async def create(self, task: Task) -> str:
+        """Ask the server's own service."""
+        body = {"volumeId": task.properties["volume_id"]}
+        if task.properties["mountpoint"]:
+            body["device"] = task.properties["mountpoint"]
+        await is_shared(task, body["volumeId"])  # raises while it is another server's turn
+        made = await task.ask("POST", self._path(task), {"volumeAttachment": body}, version=SHARES)
+        return str(made["volumeAttachment"]["id"])
+
+    async def is_ready(self, task: Task) -> bool:
+        """The volume is in use, by this server."""
+        seen = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
+        servers = {one["server_id"] for one in seen["volume"]["attachments"]}
+        return seen["volume"]["status"] == "in-use" and task.properties["instance_uuid"] in servers
+
+    async def gives_room(self, task: Task) -> bool:
+        """A volume is in one server at a time."""
+        seen = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
+        if seen["volume"]["status"] == "in-use":
+            with contextlib.suppress(Conflict):  # the server is busy
+                await self.remove(task)
+        return seen["volume"]["status"] not in {"in-use", "detaching"}
+
+    async def remove(self, task: Task) -> None:
+        """Detach it, unless the one in its place stands for the same."""
+        if task.row["replaced"]:
+            async with task.service.database.read() as db:
+                now = await named(db, task.stack["id"], task.row["name"])
+            server = task.properties["instance_uuid"]
+            if any(
+                one["physical_id"] == task.id and server in one["properties"].values()
+                for one in now
+            ):
+                raise NotFound("NotFound", "it has been attached anew")
+        volume = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
+        if volume["volume"]["status"] == "detaching":
+            raise Conflict("Busy", "the volume is still being detached")
+        path = f"{self._path(task)}/{task.properties['volume_id']}"
+        await task.ask("DELETE", path, version=SHARES)
+
+    async def is_gone(self, task: Task) -> bool:
+        """The server does not have it any more."""
+        try:
+            await task.ask("GET", f"{self._path(task)}/{task.properties['volume_id']}")
+        except NotFound:
+            return True
+        return False
+
+    async def check(self, task: Task) -> None:
+        """The server has it."""
+        await task.ask("GET", f"{self._path(task)}/{task.properties['volume_id']}")
+
+    async def live(self, task: Task) -> dict[str, Any]:
+        """Whether it is there."""
+        await self.check(task)
+        return {}
+
+    async def tell(self, task: Task) -> dict[str, Any]:
+        """Nothing."""
+        del task
+        return {}
+
+
+class VolumeType(ApiKind):
+    """OS::Cinder::VolumeType."""
+
+    path, singular, for_admins = f"{BASE}/types", "volume_type", True
+    names: ClassVar = {"metadata": "extra_specs", "is_public": "os-volume-type-access:is_public"}
+    left_out: ClassVar = frozenset({"projects"})
+    properties: ClassVar = {
+        "name": Property(required=True, change=IN_PLACE),
+        "description": Property(change=IN_PLACE),
+        "metadata": Property("map", default={}, change=IN_PLACE),
+        "is_public": Property("boolean", default=True, change=IN_PLACE),
+        "projects": Property("list", default=[], change=IN_PLACE),
+    }
+
+    def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
+        """A type is for all projects, or for some."""
+        found = super().checked(given, place)
+        if found["projects"] and found["is_public"] is True:
+            text = 'Can not specify property "projects" if the volume type is public.'
+            raise TemplateFault(text, place)
+        return found
+
+    async def create(self, task: Task) -> str:
+        """With the projects that have it."""
+        made = await super().create(task)
+        await self._give(task, made)
+        return made
+
+    async def _give(self, task: Task, type_id: str) -> None:
+        """The projects of its template have it, and of those that had it before no other."""
+        names = task.properties["projects"] or ()
+        now = {await task.find(PROJECTS, "projects", one, as_admin=True) for one in names}
+        before = set(task.data.get("projects", ()))
+        for verb, several in (("add", now - before), ("remove", before - now)):
+            for project in sorted(several):
+                body = {f"{verb}ProjectAccess": {"project": project}}
+                await self.ask(task, "POST", f"{self.path}/{type_id}/action", body)
+        task.data["projects"] = sorted(now)
+
+    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+        """What it asks of backends has a path of its own."""
+        told = {name: one for name, one in changed.items() if name in {"name", "description"}}
+        if "is_public" in changed:
+            told["is_public"] = changed["is_public"]
+        if told:
+            await self.ask(task, "PUT", f"{self.path}/{task.id}", {self.singular: told})
+        if "metadata" in changed:
+            path = f"{self.path}/{task.id}/extra_specs"
+            await self.specify(task, path, changed["metadata"] or {})
+        await self._give(task, task.id)
+
+
+class EncryptedVolumeType(ApiKind):
+    """OS::Cinder::EncryptedVolumeType: how volumes of a type are encrypted."""
+
+    path, singular, for_admins = f"{BASE}/types", "encryption", True
+    properties: ClassVar = {
+        "volume_type": Property(required=True, change=REPLACE, refers="volume_type"),
+        "provider": Property(required=True, change=IN_PLACE),
+        "control_location": Property(
+            default="front-end", allowed=("front-end", "back-end"), change=IN_PLACE
+        ),
+        "cipher": Property(change=IN_PLACE),
+        "key_size": Property("integer", change=IN_PLACE),
+    }
+    left_out: ClassVar = frozenset({"volume_type"})
+
+    async def create(self, task: Task) -> str:
+        """It is known by its type."""
+        name = task.properties["volume_type"]
+        type_id = await task.find(self.path, "volume_types", name, as_admin=True)
+        body = {"encryption": await self.body(task, task.properties)}
+        await self.ask(task, "POST", f"{self.path}/{type_id}/encryption", body)
+        return type_id
+
+    async def seen(self, task: Task) -> dict[str, Any]:
+        """Raises NotFound for a type that is not encrypted."""
+        found: dict[str, Any] = await self.ask(task, "GET", f"{self.path}/{task.id}/encryption")
+        if not found:
+            raise NotFound("NotFound", f"volume type {task.id} is not encrypted")
+        return found
+
+    async def _own_path(self, task: Task) -> str:
+        return f"{self.path}/{task.id}/encryption/{(await self.seen(task))['encryption_id']}"
+
+    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+        """While no volume has the type."""
+        body = {"encryption": await self.body(task, changed)}
+        await self.ask(task, "PUT", await self._own_path(task), body)
+
+    async def remove(self, task: Task) -> None:
+        """New volumes of the type are not encrypted."""
+        await self.ask(task, "DELETE", await self._own_path(task))
+
+
+async def _is_server_deleting(task: Task, server_id: str | None) -> bool:
+    if not server_id:
+        return False
+    try:
+        server = (await task.ask("GET", f"{SERVERS}/{server_id}"))["server"]
+    except NotFound:  # Attached by another project or by hand: Cinder decides.
+        return False
+    return bool(server["OS-EXT-STS:task_state"] == "deleting")
+
+
+async def is_shared(task: Task, volume_id: str) -> bool:
+    """Whether several servers may have a volume. They get it one after the other: raises Unavailable while it is another's turn."""
+    seen = (await task.ask("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
+    if seen["multiattach"] and seen["status"] in {"reserved", "attaching", "detaching"}:
+        raise Unavailable("Busy", f"volume {volume_id} is in status {seen['status']}")
+    return bool(seen["multiattach"])
+
+
+async def image(task: Task, name: Any) -> str:
+    """The id of an image by id or name."""
+    return await task.find(f"{IMAGES}?limit=1000", "images", name)
+
+
+KINDS = {
+    "OS::Cinder::EncryptedVolumeType": EncryptedVolumeType(),
+    "OS::Cinder::Volume": Volume(),
+    "OS::Cinder::VolumeAttachment": VolumeAttachment(),
+    "OS::Cinder::VolumeType": VolumeType(),
+}

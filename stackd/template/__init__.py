@@ -1,0 +1,1 @@
+"""Template parsing: parameters, environments and intrinsic functions."""

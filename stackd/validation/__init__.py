@@ -1,0 +1,1 @@
+"""Validation and preview of stacks before they change."""
