@@ -20,7 +20,7 @@ from meterd.alarms import app as alarms
 from meterd.alarms import events
 from meterd.alarms.evaluator import Evaluator
 from meterd.alarms.rules import RULES as ALARM_RULES
-from meterd.collection.levels import Levels
+from meterd.collection.pollsters import Levels
 from meterd.metrics import app as metrics
 from meterd.metrics.rules import RULES as METRIC_RULES
 from meterd.prometheus import app as prometheus

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Any
 
-from meterd.aggregates import answers
+from meterd.aggregates import queries
 from meterd.points import Points
 from meterd.promql import answer as promql
 from meterd.promql import presence
@@ -21,10 +21,10 @@ CALCULATIONS: dict[str, Calculation] = {
     "prometheus.query": promql.evaluate,
     "prometheus.present": presence.present,
     "prometheus.selectors": promql.selectors,
-    "metric.measures": answers.measures,
-    "metric.aggregates": answers.aggregates,
-    "metric.history": answers.history,
-    "metric.search": answers.searched,
+    "metric.measures": queries.measures,
+    "metric.aggregates": queries.aggregates,
+    "metric.history": queries.history,
+    "metric.search": queries.searched,
     "samples.newest": samples.newest,
     "samples.statistics": samples.statistics,
 }

@@ -16,8 +16,8 @@ from core.installation import Installation
 from core.observability.metrics import Metrics
 from core.real import RealEnv
 from core.runtime import daemon
-from meterd.calls import Calls
 from meterd.contract import Measures
+from meterd.rpc import Calls
 from meterd.store import ACCOUNT
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore

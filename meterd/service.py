@@ -16,7 +16,7 @@ from core.auth.service_token import on_behalf
 from core.env import Env
 from core.sql.database import Connection, Database
 from meterd.contract import Measures
-from meterd.searches import Searches
+from meterd.query_runner import Searches
 
 BUCKETS_MAX = 1000  # of a project, that are measured one by one
 RolesOf = Callable[[Connection, str, str], Awaitable[frozenset[str]]]  # in a project, of a user

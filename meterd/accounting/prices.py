@@ -26,11 +26,11 @@ import yaml
 
 from core.errors import Refused
 from core.sql.rows import Row
-from meterd.accounting.holdings import KINDS
+from meterd.accounting.billable_resources import KINDS
 from meterd.collection.yaml_lines import read
-from meterd.metrics.checks import Path as Place
-from meterd.metrics.checks import fields, listed, mapping, text
 from meterd.metrics.fault import wrong_value
+from meterd.metrics.validators import Path as Place
+from meterd.metrics.validators import fields, listed, mapping, text
 
 FILE = "prices.yaml"
 HOUR_US = 3_600_000_000

@@ -13,8 +13,8 @@ from core.errors import RingstackError
 from core.sql import rows
 from core.sql.database import Changes, Connection
 from core.sql.rows import Row
-from meterd.accounting.holdings import AT_ONCE, KINDS, Holding, held
-from meterd.collection import turn
+from meterd.accounting.billable_resources import AT_ONCE, KINDS, Holding, held
+from meterd.collection import periodic_lease
 from meterd.collection.settings import SettingsFile
 from meterd.service import Service
 from meterd.tables.usage import usage
@@ -89,7 +89,7 @@ class Record:
         """Compare the table with all that there is, once an hour, until cancelled."""
         while True:
             try:
-                if await turn.take(self._service, "usage", CHECK_EVERY_S):
+                if await periodic_lease.take(self._service, "usage", CHECK_EVERY_S):
                     await self.check()
                     await self._forget()
             except (RingstackError, sa.exc.SQLAlchemyError) as error:
@@ -120,7 +120,7 @@ class Record:
         return count
 
     async def _forget(self) -> None:
-        until_us = self._service.now_us() - self._settings.now().usage_s * turn.SECOND_US
+        until_us = self._service.now_us() - self._settings.now().usage_s * periodic_lease.SECOND_US
         async with self._database.write() as db:
             await rows.delete(db, usage, usage.c.end_us < until_us)
 

@@ -8,8 +8,8 @@ from typing import NamedTuple
 import numpy as np
 
 from core.errors import Refused
-from meterd.aggregates.aside import aside
 from meterd.aggregates.buckets import RATE, aggregated, start
+from meterd.aggregates.offload import aside
 from meterd.points import NOTHING, Points, Series, merged
 
 HOUR_NS = 3_600_000_000_000

@@ -9,7 +9,7 @@ from typing import Any
 from core.api.body import decoded
 from core.api.fault import bad_request
 from core.sql.rows import Row
-from meterd.alarms import event_types, window
+from meterd.alarms import event_types, time_constraints
 from meterd.alarms.attribute import (
     Attribute,
     choice,
@@ -28,7 +28,7 @@ SEVERITIES = ("low", "moderate", "critical")
 ACTIONS = {state: state.replace(" ", "_") + "_actions" for state in STATES}
 ACTIONS_MAX = 10  # for each state
 ACTION_CHARS_MAX = 2048
-YEAR_S = 365 * window.DAY_S
+YEAR_S = 365 * time_constraints.DAY_S
 QUERY_CHARS_MAX = 8192
 METRICS_MAX = 100
 EVENT_CONDITIONS_MAX = 20
@@ -176,11 +176,11 @@ def constraint(name: str, value: Any) -> Row:
     """A window of time."""
     found = taken(CONSTRAINT, value, name)
     try:
-        window.schedule(found["start"])
+        time_constraints.schedule(found["start"])
     except ValueError as error:
         raise invalid("start", found["start"], f"It should be in cron format: {error}.") from None
     try:
-        window.zone(found["timezone"])
+        time_constraints.zone(found["timezone"])
     except ValueError as error:
         raise bad_request(str(error)) from None
     if not found["description"]:

@@ -19,11 +19,11 @@ from core.errors import Unavailable
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from meterd.alarms import alarms, window
+from meterd.alarms import alarms, time_constraints
 from meterd.alarms.alarms import EVERY_US, ITSELF, TABLE, TRANSITION
 from meterd.alarms.definition import UNKNOWN, UNMEASURED
 from meterd.alarms.evaluation import Decision, Statistics, decide
-from meterd.alarms.notice import announce
+from meterd.alarms.notifier import announce
 from meterd.alarms.statistics import FAILED, TIMEOUT_S, TOO_LONG, question, rules_of, statistics
 from meterd.service import Service
 
@@ -147,7 +147,7 @@ class Evaluator:
         try:
             if alarm["type"] in UNMEASURED:
                 await self._tell_in_vain(alarm)
-            elif window.any_open(alarm["time_constraints"], alarm["evaluated_us"]):
+            elif time_constraints.any_open(alarm["time_constraints"], alarm["evaluated_us"]):
                 until_s = _time_s() + TIMEOUT_S
                 found = [
                     await questions.ask(alarm, rule) if _time_s() < until_s else TOO_LONG

@@ -15,15 +15,15 @@ from core.jobs.worker import Finish, JobHandler, Worker
 from core.sql import rows
 from core.sql.database import Changes, Connection, Happening, after_commit, happenings
 from core.sql.rows import Row
-from meterd import departure
-from meterd.accounting import holdings
-from meterd.alarms import notice, window
+from meterd import project_cleanup
+from meterd.accounting import billable_resources
+from meterd.alarms import notifier, time_constraints
 from meterd.alarms.alarms import TABLE, time_text
 from meterd.alarms.definition import ALARM, EVENT
 from meterd.alarms.evaluator import enter
 from meterd.alarms.event import decided, fits
 from meterd.alarms.event_types import CHANGED, KINDS, traits_of
-from meterd.alarms.notice import JOBS, nothing
+from meterd.alarms.notifier import JOBS, nothing
 from meterd.service import Service
 from meterd.tables.alarm import work
 
@@ -34,7 +34,7 @@ WAITING = (TABLE.c.type == EVENT, TABLE.c.enabled)
 
 def subscribe(service: Service) -> None:
     """Have alarms hear of what happens, and of the end of their projects."""
-    departure.subscribe(service)
+    project_cleanup.subscribe(service)
 
     async def hear(db: Connection, changes: Changes) -> None:
         servers = sorted(changes.get("server", ()))
@@ -50,7 +50,7 @@ async def tell(service: Service, db: Connection, several: Sequence[Happening]) -
         kind = KINDS[one.kind]
         if one.what not in kind.types:
             continue
-        table, _, _ = holdings.KINDS[one.kind]
+        table, _, _ = billable_resources.KINDS[one.kind]
         row = await rows.by_id(db, table, one.row["id"]) or dict(one.row)
         project_id = row.get(kind.traits["project_id"])
         waiting = sa.select(TABLE.c.id).where(TABLE.c.project_id == project_id, *WAITING)
@@ -61,7 +61,7 @@ async def tell(service: Service, db: Connection, several: Sequence[Happening]) -
         event |= {"traits": traits_of(kind, row), "generated": time_text(now_us)}
         by = Requester(project_id, row.get("user_id", ""), f"req-{name}")
         told = {"event": event, "after": ""}
-        await JOBS.add(db, Job(name, KIND, row["id"], by, now_us, notice.DEADLINE_S, 0, told))
+        await JOBS.add(db, Job(name, KIND, row["id"], by, now_us, notifier.DEADLINE_S, 0, told))
         after_commit(db, "alarms", service.wake)
 
 
@@ -88,11 +88,13 @@ async def occurred(
     for alarm in alarms:
         if alarm["state"] == ALARM and not alarm["repeat_actions"]:
             continue
-        if window.any_open(alarm["time_constraints"], when_us) and fits(alarm["rule"], event):
+        if time_constraints.any_open(alarm["time_constraints"], when_us) and fits(
+            alarm["rule"], event
+        ):
             await enter(db, service, alarm, decided(alarm, event))
 
 
 def worker_of(service: Service) -> Worker[Service]:
     """One process's share of what alarms are to hear, and of what is to be said of them."""
-    handlers = {KIND: JobHandler(raise_all), notice.KIND: notice.HANDLER}
-    return Worker(service, JOBS, handlers | {departure.KIND: departure.HANDLER})
+    handlers = {KIND: JobHandler(raise_all), notifier.KIND: notifier.HANDLER}
+    return Worker(service, JOBS, handlers | {project_cleanup.KIND: project_cleanup.HANDLER})

@@ -18,7 +18,7 @@ from core.errors import Corrupt, Unavailable
 from core.telemetry import batches
 from core.telemetry.batches import BATCH_BYTES_MAX, Batch, Reading
 from meterd.collection import servers
-from meterd.collection.register import Measured, Register, Thing
+from meterd.collection.resource_registry import Measured, Register, Thing
 from meterd.collection.settings import SettingsFile
 from meterd.contract import SignedBatch
 from meterd.service import Service

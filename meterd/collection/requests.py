@@ -13,9 +13,9 @@ import sqlalchemy as sa
 
 from core.auth.service_token import SERVICE
 from core.errors import RingstackError
-from meterd.collection.levels import AT_ONCE, caller_thing
 from meterd.collection.meters import API_REQUEST
-from meterd.collection.register import Measured, Register
+from meterd.collection.pollsters import AT_ONCE, caller_thing
+from meterd.collection.resource_registry import Measured, Register
 from meterd.collection.settings import SettingsFile
 from meterd.service import Service
 

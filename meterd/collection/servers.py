@@ -13,7 +13,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from core.telemetry.batches import DISK, INTERFACE, SERVER, Reading
-from meterd.collection.register import RESOURCES, Thing
+from meterd.collection.resource_registry import RESOURCES, Thing
 from networkd.contract import tap_name
 
 GROUP = "metering.server_group"  # of a server's metadata: by it Heat's alarms know the servers of a stack

@@ -22,10 +22,10 @@ from meterd.collection import yaml_lines
 from meterd.collection.meters import LEVELS, OF_SERVERS, TRAFFIC, UNITS, names_of
 from meterd.metrics import archive_policy
 from meterd.metrics.archive_policies import SPANS
-from meterd.metrics.checks import Check, fields, listed, mapping, span, text, whole
-from meterd.metrics.checks import Path as Place
 from meterd.metrics.fault import InputFault, wrong_value
 from meterd.metrics.times import SECOND_NS
+from meterd.metrics.validators import Check, fields, listed, mapping, span, text, whole
+from meterd.metrics.validators import Path as Place
 
 log = logging.getLogger("ringstack.metering")
 

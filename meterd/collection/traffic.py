@@ -16,9 +16,9 @@ from core.api.route import Route
 from core.sql import rows
 from core.telemetry.traffic import REPORT_BYTES_MAX, Report, Used
 from meterd.collection.host_calls import AHEAD_US_MAX, RULE
-from meterd.collection.levels import AT_ONCE, account_thing, bucket_things
 from meterd.collection.meters import OF_ACCOUNTS, OF_BUCKETS
-from meterd.collection.register import Measured, Register, Thing
+from meterd.collection.pollsters import AT_ONCE, account_thing, bucket_things
+from meterd.collection.resource_registry import Measured, Register, Thing
 from meterd.collection.settings import SettingsFile
 from meterd.service import Service
 

@@ -8,8 +8,8 @@ from typing import Any
 import yaml
 
 from core.errors import Refused
-from meterd.metrics.checks import Check
 from meterd.metrics.fault import InputFault
+from meterd.metrics.validators import Check
 
 
 def line_of(node: yaml.Node | None, place: Sequence[Any]) -> int:

@@ -12,11 +12,11 @@ import msgspec
 from core.api.call import Call
 from core.api.route import Route
 from core.sql.rows import Row
-from meterd.metrics import arguments, metrics, reading, resources, selection, stints
-from meterd.metrics.checks import body_of, fields, text, uuid_text
+from meterd.metrics import arguments, metrics, reading, resource_history, resources, selection
 from meterd.metrics.fault import InputFault, MetricFault
 from meterd.metrics.operations import Reader, Reference
 from meterd.metrics.reading import Asked, Referred, answered, job_of
+from meterd.metrics.validators import body_of, fields, text, uuid_text
 from meterd.service import Service
 
 BODY_BYTES_MAX = 1 << 20
@@ -143,7 +143,9 @@ class Aggregates:
             shown = await resources.all_shown(db, kind, found)
             held = await selection.referred(db, found, question.references)
         parts = []
-        for group, several in stints.grouped(found, shown, question.groups, question.about):
+        for group, several in resource_history.grouped(
+            found, shown, question.groups, question.about
+        ):
             there = [one for one in several if held[one.resource_id]]
             jobs = [
                 job_of(

@@ -17,13 +17,13 @@ from core.sql.database import migrate
 from meterd.accounting.routes import Usage
 from meterd.collection.host_calls import HostCalls
 from meterd.collection.traffic import TrafficCalls
-from meterd.metrics.across_routes import Across
 from meterd.metrics.aggregate_routes import Aggregates
 from meterd.metrics.archive_policies import ArchivePolicies
 from meterd.metrics.batches import Batches
 from meterd.metrics.defaults import fill
 from meterd.metrics.discovery import Discovery
 from meterd.metrics.fault import page_of, refusal
+from meterd.metrics.legacy_aggregation import Across
 from meterd.metrics.metric_routes import Metrics
 from meterd.metrics.metrics import sweep
 from meterd.metrics.resource_routes import Resources

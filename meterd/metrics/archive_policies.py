@@ -15,8 +15,8 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import archive_policy
-from meterd.metrics.checks import body_of, fields, listed, span, text, whole
 from meterd.metrics.fault import MetricFault, wrong_value
+from meterd.metrics.validators import body_of, fields, listed, span, text, whole
 from meterd.service import Service
 
 POLICIES = tables.archive_policy

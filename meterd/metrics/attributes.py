@@ -9,9 +9,19 @@ import re
 from collections.abc import Mapping
 from typing import Any
 
-from meterd.metrics.checks import Check, Path, fields, flag, identifier, optional, real, text, whole
 from meterd.metrics.fault import InputFault, MetricFault, wrong_value
 from meterd.metrics.times import instant_ns, instant_text
+from meterd.metrics.validators import (
+    Check,
+    Path,
+    fields,
+    flag,
+    identifier,
+    optional,
+    real,
+    text,
+    whole,
+)
 
 Spec = dict[str, Any]  # type, required, and the limits that the type has
 

@@ -9,12 +9,12 @@ from core.api.call import Call
 from core.api.route import Route
 from core.sql.database import Connection
 from core.sql.rows import Row
-from meterd.metrics import creator, measures, metrics, resources, room
+from meterd.metrics import creator, measures, metrics, quota, resources
 from meterd.metrics.arguments import flag
-from meterd.metrics.checks import body_of, fields, identifier, mapping
 from meterd.metrics.fault import MetricFault, wrong_value
 from meterd.metrics.measures import Points, Reader
 from meterd.metrics.resource_id import id_by
+from meterd.metrics.validators import body_of, fields, identifier, mapping
 from meterd.service import Service
 
 METRICS_MAX = 10_000
@@ -152,7 +152,7 @@ class Batches:
     ) -> dict[tuple[str, str], Row]:
         """Some metrics, of which others may have made a few meanwhile."""
         async with self._database.write() as db:
-            await room.check(db, call)
+            await quota.check(db, call)
             found, missing = await self._look(db, body)
             await self._resources(db, call, missing, original)
             made_by = creator.made_by(call.identity)

@@ -10,9 +10,9 @@ from typing import Any, NamedTuple
 from core.sql.rows import Row
 from meterd.contract import Incoming
 from meterd.metrics import archive_policy
-from meterd.metrics.checks import Path
 from meterd.metrics.fault import wrong_value
 from meterd.metrics.times import instants_ns
+from meterd.metrics.validators import Path
 from meterd.service import Service
 
 MEASURES_MAX = 20_000  # in one request

@@ -12,11 +12,11 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd import tables
-from meterd.metrics import creator, measures, metrics, paging, reading, resources, room
-from meterd.metrics.checks import body_of, fields, uuid_text
+from meterd.metrics import creator, measures, metrics, paging, quota, reading, resources
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.paging import next_link, page_of
 from meterd.metrics.resource_id import id_by
+from meterd.metrics.validators import body_of, fields, uuid_text
 from meterd.service import Service
 
 METRICS = tables.metric
@@ -137,7 +137,7 @@ class Metrics:
             told = {"cause": "Attribute value error", "detail": "name", "reason": reason}
             raise MetricFault(400, told)
         async with self._database.write() as db:
-            await room.check(db, call)
+            await quota.check(db, call)
             if owner is not None:
                 same = (RESOURCES.c.id == owner, resources.CURRENT)
                 resource = await rows.first(db, sa.select(RESOURCES).where(*same))
@@ -195,7 +195,7 @@ class Metrics:
         async with self._database.write() as db:
             _, resource = await resources.addressed(db, call)
             call.allow(None, resources.facts(resource))
-            await room.check(db, call)
+            await quota.check(db, call)
             await metrics.attach(self._service, db, resource, wanted)
             return await self._shown_of(db, resource)
 

@@ -18,8 +18,8 @@ from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import archive_policy, creator
 from meterd.metrics.archive_policies import no_such_policy, policy_for, rules_in_order
-from meterd.metrics.checks import Check, Path, fields, mapping, text, uuid_text
 from meterd.metrics.fault import MetricFault, wrong_value
+from meterd.metrics.validators import Check, Path, fields, mapping, text, uuid_text
 from meterd.service import Service
 
 POLICIES = tables.archive_policy

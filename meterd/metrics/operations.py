@@ -8,8 +8,8 @@ from __future__ import annotations
 import re
 from typing import Any
 
-from meterd.metrics.checks import Path, span, whole
 from meterd.metrics.fault import InputFault, MetricFault, wrong_value
+from meterd.metrics.validators import Path, span, whole
 
 DEPTH_MAX = 20
 NODES_MAX = 100

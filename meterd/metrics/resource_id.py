@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 from uuid import UUID, uuid5
 
-from meterd.metrics.checks import Check, Path, uuid_text
 from meterd.metrics.fault import wrong_value
+from meterd.metrics.validators import Check, Path, uuid_text
 
 NAMESPACE = UUID("0a7a15ff-aa13-4ac2-897c-9bdf30ce175b")  # the same in every Gnocchi
 CHARS_MAX = 289

@@ -14,15 +14,15 @@ from core.auth.service_token import SERVICE
 from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd import tables
-from meterd.metrics import conditions, filter_text, metrics, resources, room
+from meterd.metrics import conditions, filter_parser, metrics, quota, resources
 from meterd.metrics.arguments import flag
-from meterd.metrics.checks import body_of
 from meterd.metrics.creator import creator_of, made_by, visible
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.paging import next_link, page_of
 from meterd.metrics.resource_id import id_by
 from meterd.metrics.resource_types import type_named
 from meterd.metrics.search import Search
+from meterd.metrics.validators import body_of
 from meterd.service import Service
 
 RESOURCES = tables.resource
@@ -49,7 +49,7 @@ def filter_of(call: Call) -> Any:
     if call.raw:
         return body_of(call)
     line = call.query.get("filter")
-    return filter_text.tree_of(line) if line else None
+    return filter_parser.tree_of(line) if line else None
 
 
 def allow_project(call: Call, project_id: str | None, kind: Row) -> None:
@@ -131,7 +131,7 @@ class Resources:
         given = resources.body_check(kind, self._now_ns(), id_check)(body_of(call))
         allow_project(call, given.get("project_id"), kind)
         async with self._database.write() as db:
-            await room.check(db, call)
+            await quota.check(db, call)
             kind = await type_named(db, kind["name"])
             row = await resources.create(self._service, db, kind, made_by(call.identity), given)
             (shown,) = await resources.all_shown(db, kind, [row])
@@ -154,7 +154,7 @@ class Resources:
         async with self._database.write() as db:
             kind, row = await self._one(db, call)
             conditions.check(call.request, tag_of(row), row["revision_start_us"])
-            await room.check(db, call)
+            await quota.check(db, call)
             is_moved = given.get("project_id", row["project_id"]) != row["project_id"]
             if is_moved and row["creator_user_id"] == SERVICE.user_id:
                 raise MetricFault(409, "The cloud measures this resource, and knows whose it is")

@@ -13,8 +13,8 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics.attributes import ATTRIBUTES_MAX, Spec, check_name, fill_of, spec_of, specs_of
-from meterd.metrics.checks import body_of, fields, listed, text
 from meterd.metrics.fault import InputFault, MetricFault, wrong_value
+from meterd.metrics.validators import body_of, fields, listed, text
 from meterd.service import Service
 
 RESOURCES = tables.resource

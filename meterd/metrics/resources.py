@@ -14,13 +14,13 @@ from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import attributes, creator, metrics, paging
 from meterd.metrics.attributes import Spec
-from meterd.metrics.checks import Check, Path, fields, identifier, optional, span, text
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.paging import Page
 from meterd.metrics.resource_id import id_by, resource_id
 from meterd.metrics.resource_types import GENERIC, type_named
 from meterd.metrics.search import Field, FieldOf, as_number, as_text
 from meterd.metrics.times import instant_text
+from meterd.metrics.validators import Check, Path, fields, identifier, optional, span, text
 from meterd.service import Service
 
 RESOURCES = tables.resource

@@ -10,8 +10,8 @@ from typing import Any, NamedTuple
 
 import sqlalchemy as sa
 
-from meterd.metrics.checks import Check, Path, real, text
 from meterd.metrics.fault import InputFault, MetricFault, wrong_value
+from meterd.metrics.validators import Check, Path, real, text
 
 DEPTH_MAX = 20
 PARTS_MAX = 5000  # conditions and values together

@@ -13,7 +13,7 @@ from core.api.call import Call
 from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd import tables
-from meterd.metrics import filter_text, metrics, paging, resources, stints
+from meterd.metrics import filter_parser, metrics, paging, resource_history, resources
 from meterd.metrics.creator import creator_of, visible
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.operations import Reference
@@ -71,12 +71,12 @@ async def searched(
         field_of = resources.fields_of(kind, creator_of(call.identity), service.now_us() * 1000)
         check_groups(groups, field_of)
         if isinstance(tree, str):
-            tree = filter_text.tree_of(tree)
+            tree = filter_parser.tree_of(tree)
         wanted = [own, resources.of_type(kind), Search(field_of).condition(tree, ("search",))]
         if during is not None:
             # its metrics go with a resource: who had it once does not see them any more
             still = sa.select(RESOURCES.c.id).where(own, resources.CURRENT).correlate(None)
-            wanted += [stints.condition(during), RESOURCES.c.id.in_(still)]
+            wanted += [resource_history.condition(during), RESOURCES.c.id.in_(still)]
         page = Page(RESOURCES_MAX + 1, None, [*groups] or list(resources.SORTS))
         history = during is not None
         found = await resources.listed(db, field_of, sa.and_(*wanted), page, history=history)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import math
 from typing import Any
 
-from meterd.metrics.checks import Path
 from meterd.metrics.fault import InputFault, wrong_value
 from meterd.metrics.operations import BINARY
+from meterd.metrics.validators import Path
 
 JOINS = frozenset({"and", "∧", "or", "\N{LOGICAL OR}"})
 OPERATORS = BINARY - {"clip_min", "clip_max", "max"}

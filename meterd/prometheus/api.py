@@ -24,7 +24,7 @@ from meterd.prometheus.fault import QueryFault
 from meterd.prometheus.remote_write import Sent
 from meterd.prometheus.scrape import SERIES_MAX, Scrape
 from meterd.prometheus.series import NAME, Found, Labels, Matcher
-from meterd.promql.refusal import BAD_DATA, EXECUTION, QueryRefused
+from meterd.promql.errors import BAD_DATA, EXECUTION, QueryRefused
 from meterd.service import Service
 
 TOP = "/api/v1"

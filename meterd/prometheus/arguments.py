@@ -8,7 +8,7 @@ import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from meterd.promql.refusal import BAD_DATA, QueryRefused
+from meterd.promql.errors import BAD_DATA, QueryRefused
 
 LOOKBACK_MS = 300_000
 TIME_MS_MAX = 1 << 53

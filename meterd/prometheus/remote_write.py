@@ -14,7 +14,7 @@ from typing import NamedTuple
 import cramjam
 
 from core.api.fault import Fault
-from meterd.promql.refusal import BAD_DATA, QueryRefused
+from meterd.promql.errors import BAD_DATA, QueryRefused
 
 BODY_BYTES_MAX = 4 << 20  # as it comes
 UNPACKED_BYTES_MAX = 32 << 20

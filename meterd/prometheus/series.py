@@ -20,8 +20,8 @@ from core.sql.database import Connection, Database
 from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import metrics
+from meterd.promql.errors import BAD_DATA, QueryRefused
 from meterd.promql.pattern import pattern_of
-from meterd.promql.refusal import BAD_DATA, QueryRefused
 from meterd.service import Service
 
 SERIES, METRICS, RESOURCES = tables.series, tables.metric, tables.resource

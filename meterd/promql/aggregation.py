@@ -6,7 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 
 import numpy as np
 
-from meterd.promql.refusal import QueryRefused
+from meterd.promql.errors import QueryRefused
 from meterd.promql.summation import Extended, corrected_sums, to_doubles
 from meterd.promql.text import number_text
 from meterd.promql.vector import (

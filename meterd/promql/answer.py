@@ -13,15 +13,15 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from meterd.aggregates.aside import turns_aside
+from meterd.aggregates.offload import turns_aside
 from meterd.points import END_NS, START_NS, Points
 from meterd.promql import query as queries
+from meterd.promql.errors import QueryRefused
 from meterd.promql.evaluate import Evaluation, Query
 from meterd.promql.query import Matcher, Need, Selector
-from meterd.promql.refusal import QueryRefused
+from meterd.promql.range_functions import Samples
 from meterd.promql.text import number_text
 from meterd.promql.vector import Floats, Labels, Row, Times
-from meterd.promql.windows import Samples
 
 MS_NS = 1_000_000
 STEPS_MAX = 11_000  # as in Prometheus

@@ -9,7 +9,8 @@ from typing import Any, NamedTuple
 import numpy as np
 import promql_parser as parser
 
-from meterd.promql import aggregation, functions, matching, windows
+from meterd.promql import aggregation, binary_operators, functions, range_functions
+from meterd.promql.errors import QueryRefused
 from meterd.promql.query import (
     SUBQUERY_STEP_MS,
     Selector,
@@ -17,7 +18,7 @@ from meterd.promql.query import (
     milliseconds,
     selector_of,
 )
-from meterd.promql.refusal import QueryRefused
+from meterd.promql.range_functions import STALE_BITS, Samples, Windows
 from meterd.promql.vector import (
     NAME,
     Floats,
@@ -27,7 +28,6 @@ from meterd.promql.vector import (
     united,
     unnamed,
 )
-from meterd.promql.windows import STALE_BITS, Samples, Windows
 
 SUBQUERY_STEPS_MAX = 50_000
 VALUES_MAX = 20_000_000  # series times steps, of all selectors of a query together
@@ -144,8 +144,8 @@ class Evaluation:
         result = []
         for labels, samples in held:
             await asyncio.sleep(0)
-            known = windows.living(samples)
-            result.append((labels, windows.windows_of(known, until, length, times)))
+            known = range_functions.living(samples)
+            result.append((labels, range_functions.windows_of(known, until, length, times)))
         return result
 
     async def _subquery(
@@ -167,18 +167,20 @@ class Evaluation:
         left, right = await self._value(node.lhs, times), await self._value(node.rhs, times)
         how = _matching_of(node.modifier)
         if isinstance(left, list) and isinstance(right, list):
-            if operation in matching.SETS:
-                return matching.of_sets(operation, left, right, how)
-            return matching.of_series(operation, left, right, how)
+            if operation in binary_operators.SETS:
+                return binary_operators.of_sets(operation, left, right, how)
+            return binary_operators.of_series(operation, left, right, how)
         assert not isinstance(left, str)
         assert not isinstance(right, str)
         if isinstance(left, list):
-            return matching.with_number(
+            return binary_operators.with_number(
                 operation, left, np.asarray(right), first=False, as_flag=how.as_flag
             )
         if isinstance(right, list):
-            return matching.with_number(operation, right, left, first=True, as_flag=how.as_flag)
-        return matching.of_numbers(operation, left, right)
+            return binary_operators.with_number(
+                operation, right, left, first=True, as_flag=how.as_flag
+            )
+        return binary_operators.of_numbers(operation, left, right)
 
     async def _aggregate(self, node: Any, times: Times) -> list[Row]:
         rows = await self.rows(node.expr, times)
@@ -191,7 +193,7 @@ class Evaluation:
 
     async def _call(self, node: Any, times: Times) -> Value:
         name, arguments = node.func.name, list(node.args)
-        if name in windows.FUNCTIONS:
+        if name in range_functions.FUNCTIONS:
             return await self._over_ranges(name, arguments, times)
         if name in {"absent", "absent_over_time"}:
             return await self._absent(name, arguments[0], times)
@@ -213,7 +215,7 @@ class Evaluation:
         result = []
         for labels, window in ranges:
             parts = []
-            for part in windows.in_slices(name, window, *numbers):
+            for part in range_functions.in_slices(name, window, *numbers):
                 parts.append(part)
                 await asyncio.sleep(0)
             values, present = (np.concatenate(some) for some in zip(*parts, strict=True))
@@ -299,9 +301,9 @@ def _asked_labels(node: Any) -> Labels:
     }
 
 
-def _matching_of(modifier: Any) -> matching.Matching:
+def _matching_of(modifier: Any) -> binary_operators.Matching:
     if modifier is None:
-        return matching.Matching()
+        return binary_operators.Matching()
     sides = (
         (parser.VectorMatchCardinality.ManyToOne, "left"),
         (parser.VectorMatchCardinality.OneToMany, "right"),
@@ -309,7 +311,7 @@ def _matching_of(modifier: Any) -> matching.Matching:
     given = modifier.matching
     if modifier.fill_values.lhs is not None or modifier.fill_values.rhs is not None:
         raise QueryRefused("fill modifiers are not built", "bad_data")
-    return matching.Matching(
+    return binary_operators.Matching(
         labels=frozenset(given.labels if given else ()),
         on=given is not None and given.type == parser.LabelModifierType.Include,
         many=next((side for kind, side in sides if kind == modifier.card), ""),

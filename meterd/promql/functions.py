@@ -9,8 +9,8 @@ from typing import Any
 
 import numpy as np
 
+from meterd.promql.errors import QueryRefused
 from meterd.promql.pattern import pattern_of
-from meterd.promql.refusal import QueryRefused
 from meterd.promql.vector import (
     Flags,
     Floats,

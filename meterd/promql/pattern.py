@@ -6,7 +6,7 @@ from typing import Any
 
 import re2
 
-from meterd.promql.refusal import BAD_DATA, QueryRefused
+from meterd.promql.errors import BAD_DATA, QueryRefused
 
 
 def pattern_of(text: str) -> Any:

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 import promql_parser as parser
 
-from meterd.promql.refusal import QueryRefused
+from meterd.promql.errors import QueryRefused
 from meterd.promql.vector import NAME
 
 QUERY_CHARS_MAX = 16_384

@@ -21,9 +21,9 @@ from meterd.alarms.attribute import integer
 from meterd.alarms.definition import YEAR_S
 from meterd.alarms.fault import invalid, not_built, refusal
 from meterd.alarms.query import Condition
-from meterd.collection.register import METRICS, RESOURCES
+from meterd.collection.resource_registry import METRICS, RESOURCES
 from meterd.samples import view
-from meterd.samples.question import NEWEST, SUMMED, Figures, Newest, Summed
+from meterd.samples.messages import NEWEST, SUMMED, Figures, Newest, Summed
 from meterd.samples.selection import END_US, Selection, limit_of, selection
 from meterd.service import Service
 

@@ -12,9 +12,9 @@ import msgspec
 import numpy as np
 
 from core.errors import Refused
-from meterd.aggregates.aside import aside
+from meterd.aggregates.offload import aside
 from meterd.points import NOTHING, Points, Series
-from meterd.samples.question import Figures, Newest, Summed
+from meterd.samples.messages import Figures, Newest, Summed
 
 POINTS_MAX = 10_000_000  # that statistics are made of
 ROWS_MAX = 10_000  # of statistics

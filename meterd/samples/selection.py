@@ -11,7 +11,7 @@ from core.api.call import Call
 from core.api.fault import bad_request
 from meterd.alarms.fault import invalid, not_authorized
 from meterd.alarms.query import Condition, asked, time_us
-from meterd.collection.register import METRICS, OURS, RESOURCES
+from meterd.collection.resource_registry import METRICS, OURS, RESOURCES
 from meterd.metrics import creator
 from meterd.metrics.resources import CURRENT
 

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from core.sql.rows import Row
 from meterd.alarms.alarms import time_text
 from meterd.collection.meters import TRAFFIC, names_of
-from meterd.samples.question import Figures
+from meterd.samples.messages import Figures
 from meterd.samples.selection import SOURCE
 
 CUMULATIVE = ("disk.device.read.", "disk.device.write.", "network.", "memory.swap.")

@@ -13,11 +13,11 @@ from core.errors import NotFound, Refused, Unavailable
 from meterd.contract import Batch
 from meterd.points import END_NS, START_NS, Series, between
 from meterd.store import ACCOUNT
+from meterd.store.compaction import HEAD_POINTS_MAX, Upkeep
 from meterd.store.entry import arrived_of, id_of, key_of
 from meterd.store.journal import Journal, View
 from meterd.store.merging import grouped, joined
 from meterd.store.reader import Located, Reader, Reference, decoded
-from meterd.store.upkeep import HEAD_POINTS_MAX, Upkeep
 from store.contract import Store
 from volume.objects import StoreObjects
 

@@ -15,13 +15,13 @@ from core.limits import FRAME_BYTES_MAX
 from core.rpc.link import Link
 from core.sql.fair_lock import ASKER
 from meterd import wire
-from meterd.aggregates.aside import GoOn, in_thread
+from meterd.aggregates.offload import GoOn, in_thread
 from meterd.calculations import CALCULATIONS
-from meterd.calls import Calls
 from meterd.contract import CALCULATED_AT_ONCE, Incoming, Measures
 from meterd.daemon_measures import OWN_MAX, DaemonMeasures
 from meterd.local_measures import LocalMeasures, OwnMeasures
 from meterd.points import MemoryPoints, Points
+from meterd.rpc import Calls
 from meterd.store.batches import RingBatches
 from meterd.store.points import RingPoints
 from tests.identity_site import MovableEnv

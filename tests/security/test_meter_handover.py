@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from meterd.collection.levels import Levels
-from meterd.collection.register import Measured, Register, Thing
+from meterd.collection.pollsters import Levels
+from meterd.collection.resource_registry import Measured, Register, Thing
 from meterd.collection.settings import SettingsFile
 from tests.compute_site import PROJECTS
 from tests.meter_site import MeterSite

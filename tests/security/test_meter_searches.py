@@ -12,7 +12,7 @@ import pytest
 
 from core.errors import Unavailable
 from core.sql.fair_lock import ASKER
-from meterd.searches import Searches
+from meterd.query_runner import Searches
 from tests.meter_site import MeterSite
 
 

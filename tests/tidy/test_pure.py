@@ -18,7 +18,7 @@ IMPURE |= {"tempfile", "shutil", "selectors", "signal", "multiprocessing", "uvlo
 TYPES_ONLY = {
     "sim/faults.py": {"random"},
     "sim/plane/faults.py": {"random"},
-    "meterd/metrics/checks.py": {"uuid"},
+    "meterd/metrics/validators.py": {"uuid"},
     "meterd/metrics/resource_id.py": {"uuid"},  # made of a name, not of chance
 }
 

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from core.errors import Refused, Unavailable
-from meterd.aggregates.answers import ANSWER_VALUES_MAX, searched, shares
+from meterd.aggregates.queries import ANSWER_VALUES_MAX, searched, shares
 from meterd.aggregates.reading import Window
 from meterd.contract import Incoming
 from meterd.local_measures import LocalMeasures

@@ -13,7 +13,7 @@ import pytest
 from core.errors import Unavailable
 from core.telemetry import batches
 from core.telemetry.batches import Batch, Reading
-from meterd.collection.levels import Levels
+from meterd.collection.pollsters import Levels
 from meterd.collection.settings import FILE
 from tests.compute_site import PROJECTS
 from tests.meter_site import KEY, MeterSite
@@ -253,7 +253,7 @@ def test_levels_are_looked_at_again_when_the_daemon_is_back(
             task.cancel()
 
         monkeypatch.setattr(site.meterd.measures, "write", write)
-        monkeypatch.setattr("meterd.collection.levels.LOOK_EVERY_S", 0)
+        monkeypatch.setattr("meterd.collection.pollsters.LOOK_EVERY_S", 0)
         site.run(work())
 
 

@@ -14,8 +14,8 @@ import sqlalchemy as sa
 from computed.db.servers import JOBS
 from core.sql import rows
 from core.sql.database import Changes, Connection, happened
-from meterd.accounting import holdings
-from meterd.alarms import events, notice
+from meterd.accounting import billable_resources
+from meterd.alarms import events, notifier
 from meterd.alarms.evaluator import Evaluator
 from meterd.alarms.event import fits
 from meterd.alarms.event_types import KINDS
@@ -164,7 +164,7 @@ def test_volumes_and_snapshots_have_events_also_when_they_are_gone(site: MeterSi
 
 def test_every_trait_stands_in_the_row_of_its_thing() -> None:
     for name, kind in KINDS.items():
-        columns = set(holdings.KINDS[name][0].c.keys())
+        columns = set(billable_resources.KINDS[name][0].c.keys())
         assert {place.partition(".")[0] for place in kind.traits.values()} <= columns
 
 
@@ -431,12 +431,12 @@ def test_a_storm_of_events_is_bounded_and_its_loss_stands_in_the_history(
 
     async def storm() -> None:
         async with site.database.write() as db:
-            for _ in range(notice.WAITING_MAX + 3):
+            for _ in range(notifier.WAITING_MAX + 3):
                 alarms = await rows.rows(db, sa.select(events.TABLE))
                 await events.occurred(db, site.meterd, alarms, EVENT, site.meterd.now_us())
 
     for count in (1, 2):
         site.env.advance(61 - site.meterd.now_us() / 1e6 % 60)
         site.run(storm())
-        assert len(listener.events()) == notice.WAITING_MAX
+        assert len(listener.events()) == notifier.WAITING_MAX
         assert losses(listener) == [listener.webhook.url] * count

@@ -7,7 +7,7 @@ from math import inf, nan
 import numpy as np
 import pytest
 
-from meterd.promql import windows
+from meterd.promql import range_functions
 from meterd.promql.aggregation import aggregated
 from meterd.promql.vector import Row
 
@@ -44,12 +44,12 @@ def rows_of(values: list[float]) -> list[Row]:
 
 def over_last(function: str, values: list[float], count: int) -> float:
     """Return `function` of the last `count` values, which are one second apart."""
-    samples = windows.Samples(np.arange(len(values)) * 1000, np.array(values, float))
+    samples = range_functions.Samples(np.arange(len(values)) * 1000, np.array(values, float))
     end = samples.times[-1:]
-    window = windows.windows_of(samples, end, (count - 1) * 1000, end)
+    window = range_functions.windows_of(samples, end, (count - 1) * 1000, end)
     arguments = [np.array([0.5])] if function == "quantile_over_time" else []
     with np.errstate(all="ignore"):
-        ((result, _),) = windows.in_slices(function, window, *arguments)
+        ((result, _),) = range_functions.in_slices(function, window, *arguments)
     return float(result[0])
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from core.errors import Refused
 from meterd.metrics.archive_policy import methods_of, span_of
-from meterd.metrics.filter_text import tree_of
+from meterd.metrics.filter_parser import tree_of
 from meterd.metrics.operations import lists_of
 from meterd.metrics.times import SECOND_NS, instant_ns, instant_text, span_ns, span_text
 

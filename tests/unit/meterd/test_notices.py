@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from core.errors import Unavailable
-from meterd.alarms.notice import NOT_ALLOWED
+from meterd.alarms.notifier import NOT_ALLOWED
 from tests.alarm_definitions import on_metrics
 from tests.compute_below import IMAGE, NETWORK
 from tests.compute_site import PROJECTS

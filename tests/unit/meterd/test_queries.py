@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from meterd.points import MemoryPoints, Series
-from meterd.promql import windows
+from meterd.promql import range_functions
 from meterd.promql.answer import evaluate
-from meterd.promql.refusal import QueryRefused
+from meterd.promql.errors import QueryRefused
 
 SAMPLES = 5000
 ONE = ("a0000000-0000-4000-8000-000000000000", {"__name__": "x"})
@@ -123,14 +123,16 @@ def test_smoothing_has_its_limits() -> None:
         asyncio.run(evaluate(Dense(), asked("holt_winters(x[2h], 0.5, 0.5)", steps=9000)))
 
 
-@pytest.mark.parametrize("name", sorted(windows.ONE_BY_ONE))
+@pytest.mark.parametrize("name", sorted(range_functions.ONE_BY_ONE))
 def test_many_windows_are_worked_out_in_slices_that_change_nothing(name: str) -> None:
     times = np.arange(600, dtype=np.int64) * 1000
     steps = np.arange(-50_000, 900_000, 700, dtype=np.int64)
-    every = windows.windows_of(windows.Samples(times, times % 7 + 0.5), steps, 100_000, steps)
+    every = range_functions.windows_of(
+        range_functions.Samples(times, times % 7 + 0.5), steps, 100_000, steps
+    )
     count = {"holt_winters": 2, "predict_linear": 1, "quantile_over_time": 1}.get(name, 0)
     numbers = [np.linspace(0.1, 0.9, len(steps))] * count
-    parts = list(windows.in_slices(name, every, *numbers))
+    parts = list(range_functions.in_slices(name, every, *numbers))
     assert len(parts) > 2
-    for at, whole in enumerate(windows.FUNCTIONS[name](every, *numbers)):
+    for at, whole in enumerate(range_functions.FUNCTIONS[name](every, *numbers)):
         assert np.array_equal(np.concatenate([one[at] for one in parts]), whole)

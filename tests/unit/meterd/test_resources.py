@@ -8,7 +8,7 @@ from typing import Any
 
 from core.sql import rows
 from meterd import tables
-from meterd.metrics import room
+from meterd.metrics import quota
 from tests.gnocchi_site import GnocchiSite
 
 VOLUME = {"display_name": "disk", "volume_type": "fast"}
@@ -141,7 +141,7 @@ def test_a_project_has_only_so_much(metric: GnocchiSite) -> None:
     async def grow() -> None:
         async with metric.database.write() as db:
             (one,) = await rows.matching(db, tables.resource)
-            more = [one | {"id": str(number)} for number in range(room.ROWS_MAX)]
+            more = [one | {"id": str(number)} for number in range(quota.ROWS_MAX)]
             await rows.insert_all(db, tables.resource, more)
 
     metric.run(grow())

@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 import pytest
 
 from meterd.alarms.alarms import time_text
-from meterd.collection.register import Measured, Register, Thing
+from meterd.collection.resource_registry import Measured, Register, Thing
 from meterd.collection.settings import SettingsFile
 from meterd.samples.api import Samples
 from tests.compute_site import PROJECTS

@@ -17,7 +17,7 @@ from core.sql import rows
 from meterd.prometheus import remote_write, series
 from meterd.prometheus.scrape import Measured, Scrape
 from meterd.prometheus.series import Sight
-from meterd.promql.refusal import QueryRefused
+from meterd.promql.errors import QueryRefused
 from tests.compute_site import PROJECTS, NearLink
 from tests.identity_site import Reply
 from tests.meter_site import MeterSite

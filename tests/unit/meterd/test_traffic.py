@@ -16,8 +16,8 @@ from core.http.message import Request, Response
 from core.telemetry.traffic import BUCKETS_MAX, Report
 from dashboard.measurements import bucket_expression, volume_expression
 from meterd.alarms.evaluator import Evaluator
-from meterd.collection.levels import IS_BUCKET, Levels
-from meterd.collection.register import Register
+from meterd.collection.pollsters import IS_BUCKET, Levels
+from meterd.collection.resource_registry import Register
 from meterd.collection.settings import SettingsFile
 from meterd.service import Account
 from proxy.traffic import PLACE, Traffic

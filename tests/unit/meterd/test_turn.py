@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from meterd.collection import turn
+from meterd.collection import periodic_lease
 from tests.meter_site import MeterSite
 
 
 def test_a_turn_comes_once_in_an_interval(site: MeterSite) -> None:
     def take(every_s: int) -> bool:
-        return bool(site.run(turn.take(site.meterd, "x", every_s)))
+        return bool(site.run(periodic_lease.take(site.meterd, "x", every_s)))
 
     assert [take(3600), take(3600)] == [True, False]
     assert take(1)  # it is done more often from now on

@@ -6,7 +6,7 @@ import datetime as dt
 
 import pytest
 
-from meterd.alarms.window import any_open, schedule
+from meterd.alarms.time_constraints import any_open, schedule
 
 
 def is_open(now: str, start: str, duration: int = 3600, timezone: str = "") -> bool:

@@ -14,7 +14,6 @@ from core.api.route import Route
 from core.sql.rows import Row
 from meterd.metrics import arguments, metrics, reading, resources, selection
 from meterd.metrics.aggregate_routes import BODY_BYTES_MAX, group_of
-from meterd.metrics.checks import body_of, identifier, listed
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.operations import ACROSS
 from meterd.metrics.reading import Referred, answered, job_of
@@ -22,6 +21,7 @@ from meterd.metrics.resource_routes import filter_of
 from meterd.metrics.resource_types import type_named
 from meterd.metrics.selection import Named
 from meterd.metrics.times import seconds_of, span_ns
+from meterd.metrics.validators import body_of, identifier, listed
 from meterd.metrics.value_query import checked
 from meterd.service import Service
 

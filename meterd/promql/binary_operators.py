@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meterd.promql.refusal import QueryRefused
+from meterd.promql.errors import QueryRefused
 from meterd.promql.vector import NAME, Flags, Floats, Labels, Row, united, unnamed
 
 MANY = "multiple matches for labels: many-to-one matching must be explicit (group_left/group_right)"

@@ -26,8 +26,8 @@ from core.sql.rows import Row
 from core.telemetry.batches import SERVER
 from imaged.states import READABLE
 from imaged.tables.image import image
-from meterd.collection import turn
-from meterd.collection.register import OURS, RESOURCES, Measured, Register, Thing
+from meterd.collection import periodic_lease
+from meterd.collection.resource_registry import OURS, RESOURCES, Measured, Register, Thing
 from meterd.collection.servers import TYPES, name_of, parts_of
 from meterd.collection.settings import SettingsFile
 from meterd.metrics import metrics
@@ -210,18 +210,18 @@ class Levels:
     async def do_what_is_due(self) -> None:
         """What no other process is at: look, and remove points that a crash or an absence of the meter daemon has left. Raises Unavailable."""
         interval_s = self._settings.now().levels.interval_s
-        if self._is_left or await turn.take(self._service, "levels", interval_s):
+        if self._is_left or await periodic_lease.take(self._service, "levels", interval_s):
             self._is_left = True
             await self.look()
             self._is_left = False
-        if await turn.take(self._service, "sweep", SWEEP_EVERY_S):
+        if await periodic_lease.take(self._service, "sweep", SWEEP_EVERY_S):
             await metrics.sweep(self._service)
 
     async def look(self) -> None:
         """Write down what there is now, and end what is not there any more. Raises Unavailable."""
         service = self._service
         await self._register.keep_policy()
-        interval_us = self._settings.now().levels.interval_s * turn.SECOND_US
+        interval_us = self._settings.now().levels.interval_s * periodic_lease.SECOND_US
         now_us = service.now_us()
         taken_us = now_us // interval_us * interval_us  # another process writes the same
         async with service.database.read() as db:

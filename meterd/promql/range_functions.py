@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from meterd.promql.refusal import QueryRefused
+from meterd.promql.errors import QueryRefused
 from meterd.promql.summation import Extended, corrected_sums, to_doubles
 from meterd.promql.vector import Flags, Floats, Times
 

@@ -16,9 +16,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from core.errors import Refused
-from meterd.aggregates.aside import GoOn, aside, in_thread
 from meterd.aggregates.buckets import Step, aggregated, start
 from meterd.aggregates.grid import DROPPING, Fill, grid_of, overlapping
+from meterd.aggregates.offload import GoOn, aside, in_thread
 from meterd.aggregates.operations import SECOND_NS, Grid, Unaggregable, evaluate
 from meterd.aggregates.predicate import holds
 from meterd.aggregates.reading import Wanted, Window, in_steps

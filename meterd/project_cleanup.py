@@ -16,7 +16,7 @@ from core.sql.database import Changes, Connection, after_commit
 from core.sql.rows import Row
 from meterd import tables
 from meterd.alarms import alarms
-from meterd.alarms.notice import JOBS, nothing
+from meterd.alarms.notifier import JOBS, nothing
 from meterd.metrics import metrics, resources
 from meterd.service import Service
 
