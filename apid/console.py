@@ -5,9 +5,9 @@ from __future__ import annotations
 from core.api.client import Client
 from core.env import Env
 from core.installation import Config, near_url
-from dashboard.console import Console
-from dashboard.tickets import Tickets
-from dashboard.visit import Apis, Site
+from dashboard.app import Console
+from dashboard.login_links import Tickets
+from dashboard.request_context import Apis, Site
 
 
 def open_console(env: Env, config: Config, apis: Apis) -> Console:

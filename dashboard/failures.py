@@ -6,8 +6,10 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 from urllib.parse import quote, urlencode
 
-from dashboard import alarms, servers, stacks, volumes
-from dashboard.visit import PREFIX, Visit, checked
+from dashboard.pages.compute import servers, stacks
+from dashboard.pages.storage import volumes
+from dashboard.pages.telemetry import alarms
+from dashboard.request_context import PREFIX, Visit, checked
 
 LIMIT = 20
 """The most failures of one resource type that the overview requests."""

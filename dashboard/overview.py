@@ -9,10 +9,11 @@ from typing import Any, NamedTuple
 
 from core.errors import RingstackError
 from core.http.message import Response
-from dashboard import drawing, failures
-from dashboard.operators import AWAY, STATES, absent, ask, headline
-from dashboard.page import show, size
-from dashboard.visit import PREFIX, Reply, Visit, checked
+from dashboard import failures
+from dashboard.charts import ring_chart
+from dashboard.pages.admin.common import AWAY, STATES, absent, ask, headline
+from dashboard.render import show, size
+from dashboard.request_context import PREFIX, Reply, Visit, checked
 
 SLICES = 128
 SHOWN_MAX = 8
@@ -118,8 +119,10 @@ async def overview(visit: Visit) -> Response:
         here_now=here(account, compute, volumes),
         limits=sorted((one for one in (*limits, *disks) if one.used), key=lambda one: -one.percent),
         ring=ring,
-        drawing=drawing.ring(ring["places"], small=True) if ring else None,
-        chart=drawing.space(ring["space"]["history"], ring["space"]["full_in_s"]) if ring else None,
+        drawing=ring_chart.ring(ring["places"], small=True) if ring else None,
+        chart=ring_chart.space(ring["space"]["history"], ring["space"]["full_in_s"])
+        if ring
+        else None,
     )
 
 

@@ -28,11 +28,11 @@ from computed.db import hosts
 from core.http.server import Request, Response
 from core.installation import Config, Installation, Secrets
 from core.observability.metrics import Metrics
-from dashboard.access import cookie_at
-from dashboard.console import Console
-from dashboard.tickets import Tickets
-from dashboard.visit import Reply as ApiReply
-from dashboard.visit import Site, Visit
+from dashboard.app import Console
+from dashboard.login import cookie_at
+from dashboard.login_links import Tickets
+from dashboard.request_context import Reply as ApiReply
+from dashboard.request_context import Site, Visit
 from meterd.local_measures import LocalMeasures
 from meterd.points import MemoryPoints
 from sim.plane.remote import Agents, Chunks, Exports, Nodes

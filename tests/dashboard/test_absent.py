@@ -7,7 +7,7 @@ from functools import partial
 
 import pytest
 
-from dashboard.console import PAGES
+from dashboard.app import PAGES
 from dashboard.services import NEEDS, lacking
 from tests.console_site import ConsoleSite, Person
 from tests.dashboard.test_machines import until

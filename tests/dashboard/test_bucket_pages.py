@@ -9,10 +9,10 @@ from urllib.parse import quote, urlencode
 import pytest
 
 from core.http.message import Request
-from dashboard.access import TOKENS
-from dashboard.lifecycle import rule_of
-from dashboard.s3 import element
-from dashboard.visit import Visit, sent
+from dashboard.login import TOKENS
+from dashboard.pages.storage.lifecycle import rule_of
+from dashboard.pages.storage.s3_client import element
+from dashboard.request_context import Visit, sent
 from tests.console_site import ConsoleSite, Person
 from tests.dashboard.test_people import let_in
 from tests.dashboard.visitor import Seen

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 
 from core.errors import Refused
-from dashboard.security_groups import KINDS, rule_from_form
+from dashboard.pages.network.security_groups import KINDS, rule_from_form
 from tests.console_site import ConsoleSite, Person
 
 CIDR = "203.0.113.0/24"

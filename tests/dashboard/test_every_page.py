@@ -12,11 +12,11 @@ import pytest
 
 from core.http.message import Request
 from dashboard import failures
-from dashboard.buckets import Row
-from dashboard.console import PAGES
-from dashboard.page import bare, pack
+from dashboard.app import PAGES
+from dashboard.pages.storage.buckets import Row
+from dashboard.render import bare, pack
+from dashboard.request_context import Site, Visit
 from dashboard.session import Session
-from dashboard.visit import Site, Visit
 from tests.console_site import ConsoleSite, Person
 
 API_CALLS_MAX = 6

@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode, urlsplit
 
 import pytest
 
-from dashboard.console import PAGES, page_of
+from dashboard.app import PAGES, page_of
 from tests.dashboard.browser import site_of
 from tests.dashboard.things import Things, wait
 from tests.running_cloud import RunningCloud

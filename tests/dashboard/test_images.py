@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from dashboard.images import described, state_of
+from dashboard.pages.compute.images import described, state_of
 from tests.console_site import ConsoleSite, Person
 from tests.web_server import WebServer
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dashboard.lanes import Thing, drawn, ordered, things, width
+from dashboard.charts.network_topology import Thing, drawn, ordered, things, width
 
 
 def network(name: str, *, outside: bool = False) -> dict[str, Any]:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dashboard.layers import DRAWN_MAX, WIDE, drawing
+from dashboard.charts.stack_graph import DRAWN_MAX, WIDE, drawing
 
 
 def listed(needs: dict[str, str], status: str = "CREATE_COMPLETE") -> list[dict[str, Any]]:

@@ -8,8 +8,8 @@ from collections.abc import Callable
 
 import pytest
 
-from dashboard.networks import free_range
-from dashboard.servers import CONTROLS, addresses_of, disks_of, state_of
+from dashboard.pages.compute.servers import CONTROLS, addresses_of, disks_of, state_of
+from dashboard.pages.network.networks import free_range
 from tests.console_site import ConsoleSite, Person
 from tests.dashboard.visitor import Seen, Visitor
 

@@ -12,7 +12,7 @@ import pytest
 import sqlalchemy as sa
 
 from core.errors import Refused
-from dashboard.security_groups import rule_from_form, what, whence
+from dashboard.pages.network.security_groups import rule_from_form, what, whence
 from tests.console_site import ConsoleSite, Person
 
 API_CALLS_MAX = 6

@@ -5,7 +5,8 @@ from __future__ import annotations
 import pytest
 
 from core.errors import Refused
-from dashboard import lifecycle, security_groups
+from dashboard.pages.network import security_groups
+from dashboard.pages.storage import lifecycle
 
 LONG = "9" * 5000
 

@@ -8,10 +8,10 @@ from typing import Any
 import pytest
 
 from core.installation import Installation
-from dashboard import drawing
-from dashboard.operators import headline
+from dashboard.charts import ring_chart
 from dashboard.overview import Limit, full, summary, todos_of
-from dashboard.requests import waterfall
+from dashboard.pages.admin.common import headline
+from dashboard.pages.admin.requests import waterfall
 from tests.dashboard.visitor import Visitor
 from tests.running_cloud import RunningCloud
 
@@ -103,7 +103,7 @@ def test_why_and_nodes(admin: Visitor) -> None:
 
 def test_a_drawing_has_every_slice_once() -> None:
     """Settled parts by device, and over them what moves now, moves next, and is missing."""
-    drawn = drawing.ring(PLACES)
+    drawn = ring_chart.ring(PLACES)
     outer = [one for one in drawn.strokes if one.radius == drawn.strokes[0].radius]
     assert [(one.kind, one.device, one.dashes) for one in outer] == [
         ("s1", 0, "3 5"),
@@ -111,7 +111,7 @@ def test_a_drawing_has_every_slice_once() -> None:
     ]
     assert [one.kind for one in drawn.strokes[2:]] == ["s2", "s3", "wait", "s4", "lost"]
     assert drawn.spokes.count("M") == 3
-    small = drawing.ring(PLACES, small=True)
+    small = ring_chart.ring(PLACES, small=True)
     assert [one.device for one in small.strokes] == [None] * len(small.strokes)
 
 
@@ -121,9 +121,13 @@ def test_circles_are_named_after_what_they_are() -> None:
         n: {"zone": zone, "node": f"n{n // 2}", "name": f"d{n}"}
         for n, zone in enumerate((1, 1, 2, 3))
     }
-    assert drawing.circle_names([[0, 1], [2, 2], [3, 3]], devices) == ["zone 1", "zone 2", "zone 3"]
-    assert drawing.circle_names([[0, 0], [1, 1]], devices) == ["d0", "d1"]
-    assert drawing.circle_names([[0, 1], [1, 2]], devices) == []
+    assert ring_chart.circle_names([[0, 1], [2, 2], [3, 3]], devices) == [
+        "zone 1",
+        "zone 2",
+        "zone 3",
+    ]
+    assert ring_chart.circle_names([[0, 0], [1, 1]], devices) == ["d0", "d1"]
+    assert ring_chart.circle_names([[0, 1], [1, 2]], devices) == []
 
 
 def test_what_is_full_is_said() -> None:
@@ -163,8 +167,8 @@ def test_space_is_drawn_up_to_where_it_ends() -> None:
     """The line of what was, and from now on a guess."""
     day = 86_400
     history = [(one * day * 10**6, 20 + one * 10, 80 - one * 10) for one in range(5)]
-    chart = drawing.space(history, 4 * day)
+    chart = ring_chart.space(history, 4 * day)
     assert chart is not None
     assert chart.line.startswith("0.0 80.0L")
     assert chart.guess == "M375.0 40.0L600.0 16.0"
-    assert drawing.space(history[:2], None) is None
+    assert ring_chart.space(history[:2], None) is None

@@ -10,8 +10,8 @@ from urllib.parse import urlencode, urlsplit
 
 import pytest
 
-from dashboard.access import cookie_at
-from dashboard.console import source_of
+from dashboard.app import source_of
+from dashboard.login import cookie_at
 from tests.dashboard import browser
 from tests.dashboard.test_browser import make_bucket
 from tests.dashboard.visitor import Visitor

@@ -11,8 +11,8 @@ from urllib.request import Request, urlopen
 import pytest
 
 from core.auth.s3_signature import FOR_ORIGIN
-from dashboard.buckets import BEGINNING_BYTES, DELETED_AT_ONCE
-from dashboard.visit import sent
+from dashboard.pages.storage.buckets import BEGINNING_BYTES, DELETED_AT_ONCE
+from dashboard.request_context import sent
 from tests.dashboard.things import fill
 from tests.dashboard.visitor import Seen, Visitor
 from tests.running_cloud import RunningCloud

@@ -9,9 +9,9 @@ import pytest
 
 from blockd.db import snapshots, volumes
 from core.http.message import Request
-from dashboard.servers import DETACH_S, detaching
-from dashboard.visit import Visit
-from dashboard.volumes import past_of
+from dashboard.pages.compute.servers import DETACH_S, detaching
+from dashboard.pages.storage.volumes import past_of
+from dashboard.request_context import Visit
 from tests.console_site import ConsoleSite, Person
 from volume.contract import BLOCK_BYTES, BLOCK_STORAGE
 

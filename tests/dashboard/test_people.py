@@ -11,8 +11,8 @@ import yaml
 
 from authd.assignment import grants, roles
 from authd.identity import users
-from dashboard.people import grants_of, roles_of
-from dashboard.projects import RESOURCES, Limit, heading
+from dashboard.pages.identity.project_members import grants_of, roles_of
+from dashboard.pages.identity.projects import RESOURCES, Limit, heading
 from store.record import Draft, ObjectName
 from tests.console_site import ConsoleSite, Person
 from tests.dashboard.visitor import Seen

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from dashboard.bucket_access import line_of
-from dashboard.permissions import (
+from dashboard.pages.storage.bucket_access import line_of
+from dashboard.pages.storage.permissions import (
     Rules,
     lines_of,
     mark_of,

@@ -13,12 +13,12 @@ import pytest
 
 from core.api.client import Client
 from core.http.message import Request, Response
-from dashboard.buckets import path_to
-from dashboard.networks import free_range
-from dashboard.page import TEMPLATES
+from dashboard.login_links import MOST_OF_ONE, Tickets
+from dashboard.pages.network.networks import free_range
+from dashboard.pages.storage.buckets import path_to
+from dashboard.render import TEMPLATES
+from dashboard.request_context import Site, Visit
 from dashboard.session import Session
-from dashboard.tickets import MOST_OF_ONE, Tickets
-from dashboard.visit import Site, Visit
 from tests.console_site import ConsoleSite, Person
 from tests.dashboard.visitor import Visitor
 from tests.running_cloud import RunningCloud

@@ -16,7 +16,7 @@ from core.api.in_process_client import LocalApps
 from core.auth.policy import Policy
 from core.auth.service_token import SERVICE
 from core.telemetry.traffic import Report
-from dashboard.curves import chart_of, path_of, rounded_up
+from dashboard.charts.time_series import chart_of, path_of, rounded_up
 from tests.console_site import ConsoleSite, Person
 
 COMPUTE, VOLUME, METRIC = "/compute/v2.1", "/volume/v3/{}", "/metric/v1"

@@ -7,8 +7,8 @@ from urllib.parse import unquote
 
 import pytest
 
-from dashboard.page import is_harmless, moment, shell, size
-from dashboard.visit import reason_of, sent
+from dashboard.render import is_harmless, moment, shell, size
+from dashboard.request_context import reason_of, sent
 
 
 @pytest.mark.parametrize(

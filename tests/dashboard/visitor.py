@@ -11,7 +11,7 @@ from urllib.request import HTTPCookieProcessor, Request, build_opener
 
 from lxml import html
 
-from dashboard.access import cookie_at
+from dashboard.login import cookie_at
 from tests.running_cloud import RunningCloud
 
 

@@ -14,7 +14,7 @@ from core.api.client import Reply
 from core.errors import Unavailable
 from core.http.message import Request, Response
 from core.telemetry.traffic import BUCKETS_MAX, Report
-from dashboard.measurements import bucket_expression, volume_expression
+from dashboard.pages.telemetry.measurements import bucket_expression, volume_expression
 from meterd.alarms.evaluator import Evaluator
 from meterd.collection.pollsters import IS_BUCKET, Levels
 from meterd.collection.resource_registry import Register

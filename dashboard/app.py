@@ -1,0 +1,349 @@
+"""Everything below `/console`: which page a request means, who may see it, and what browsers may do with it.
+
+A change must come from a page of our own: its `Origin` is this site's, port included. Cookies alone prove nothing, as every port of a host
+sends and sets them. Pages run no script but our own files, and are shown in no frame; what is here is no script or picture of other pages,
+nor do they keep a hold of a window that shows it.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+from collections.abc import Awaitable, Callable
+from urllib.parse import quote, unquote, urlencode
+
+import msgspec
+
+from core.api.app import uuid_text
+from core.errors import NotFound, Refused, RingstackError
+from core.http.message import BodyTruncated, Request, Response
+from dashboard import login, overview
+from dashboard.pages.admin import nodes, requests, ring, why
+from dashboard.pages.compute import images, servers, stacks
+from dashboard.pages.identity import account, keys, project_members, projects, providers, users
+from dashboard.pages.network import floating_ips, networks, routers, security_groups
+from dashboard.pages.storage import (
+    backups,
+    bucket_access,
+    buckets,
+    lifecycle,
+    protection,
+    versions,
+    volumes,
+    websites,
+)
+from dashboard.pages.telemetry import alarms, measurements, usage
+from dashboard.render import asset, bare, pack, show
+from dashboard.request_context import PREFIX, Site, Visit
+from dashboard.services import lacking
+
+log = logging.getLogger("ringstack.console")
+
+Page = Callable[[Visit], Awaitable[Response]]
+PAGES: dict[tuple[str, str], Page] = {
+    ("GET", "/overview"): overview.overview,
+    ("GET", "/ring"): ring.ring,
+    ("GET", "/ring/change"): ring.change,
+    ("POST", "/ring/devices"): ring.add_device,
+    ("POST", "/ring/device/{device}/{action}"): ring.change_device,
+    ("POST", "/ring/{action}"): ring.steer,
+    ("GET", "/nodes"): nodes.nodes,
+    ("GET", "/request"): requests.request,
+    ("GET", "/why"): why.why,
+    ("GET", "/buckets"): buckets.buckets,
+    ("POST", "/buckets"): buckets.make_bucket,
+    ("GET", "/bucket/{bucket}"): buckets.bucket,
+    ("POST", "/bucket/{bucket}/end"): buckets.delete_bucket,
+    ("GET", "/bucket/{bucket}/object"): buckets.one_object,
+    ("GET", "/bucket/{bucket}/download"): buckets.download,
+    ("POST", "/bucket/{bucket}/share"): buckets.share,
+    ("POST", "/bucket/{bucket}/delete"): buckets.delete,
+    ("POST", "/bucket/{bucket}/sign"): buckets.sign,
+    ("GET", "/bucket/{bucket}/versions"): versions.versions,
+    ("POST", "/bucket/{bucket}/versions/{action}"): versions.change,
+    ("GET", "/bucket/{bucket}/version"): versions.version,
+    ("POST", "/bucket/{bucket}/version/{action}"): versions.act,
+    ("GET", "/bucket/{bucket}/access"): bucket_access.bucket_access,
+    ("POST", "/bucket/{bucket}/access/{action}"): bucket_access.change,
+    ("GET", "/bucket/{bucket}/lifecycle"): lifecycle.lifecycle,
+    ("POST", "/bucket/{bucket}/lifecycle/{action}"): lifecycle.change,
+    ("GET", "/bucket/{bucket}/protection"): protection.protection,
+    ("POST", "/bucket/{bucket}/protection/{action}"): protection.change,
+    ("GET", "/bucket/{bucket}/measurements"): measurements.bucket,
+    ("GET", "/bucket/{bucket}/website"): websites.website,
+    ("POST", "/bucket/{bucket}/website/{action}"): websites.change,
+    ("GET", "/keys"): keys.keys,
+    ("POST", "/keys"): keys.make_key,
+    ("POST", "/keys/delete"): keys.delete_key,
+    ("POST", "/credentials"): keys.make_credential,
+    ("POST", "/credentials/delete"): keys.delete_credential,
+    ("GET", "/servers"): servers.servers,
+    ("POST", "/servers"): servers.make_server,
+    ("GET", "/servers/new"): servers.new_server,
+    ("POST", "/servers/delete"): servers.delete,
+    ("GET", "/server/{server}"): servers.server,
+    ("GET", "/server/{server}/screen"): servers.screen,
+    ("GET", "/server/{server}/serial"): servers.serial,
+    ("GET", "/server/{server}/measurements"): measurements.server,
+    ("POST", "/server/{server}/{action}"): servers.act,
+    ("GET", "/volumes"): volumes.volumes,
+    ("POST", "/volumes"): volumes.make_volume,
+    ("POST", "/volumes/delete"): volumes.delete,
+    ("GET", "/volume/{volume}"): volumes.volume,
+    ("GET", "/volume/{volume}/measurements"): measurements.volume,
+    ("POST", "/volume/{volume}/{action}"): volumes.act,
+    ("GET", "/networks"): networks.networks,
+    ("POST", "/networks"): networks.make_network,
+    ("POST", "/networks/delete"): networks.delete,
+    ("GET", "/networks/map"): networks.drawing,
+    ("GET", "/network/{network}"): routers.network,
+    ("GET", "/router/{router}"): routers.router,
+    ("POST", "/router/{router}/{action}"): routers.act,
+    ("GET", "/addresses"): floating_ips.addresses,
+    ("POST", "/addresses"): floating_ips.make_address,
+    ("POST", "/addresses/delete"): floating_ips.delete,
+    ("POST", "/address/{address}"): floating_ips.move,
+    ("GET", "/security-groups"): security_groups.groups,
+    ("POST", "/security-groups"): security_groups.make_group,
+    ("POST", "/security-groups/delete"): security_groups.delete,
+    ("GET", "/security-group/{group}"): security_groups.group,
+    ("POST", "/security-group/{group}/{action}"): security_groups.act,
+    ("GET", "/backups"): backups.backups,
+    ("POST", "/backups"): backups.make_backup,
+    ("POST", "/backups/delete"): backups.delete,
+    ("POST", "/backup/{backup}/restore"): backups.restore,
+    ("GET", "/images"): images.images,
+    ("POST", "/images"): images.make_image,
+    ("GET", "/images/new"): images.new_image,
+    ("POST", "/images/delete"): images.delete,
+    ("GET", "/image/{image}"): images.image,
+    ("PUT", "/image/{image}/file"): images.take_file,
+    ("POST", "/image/{image}/{action}"): images.act,
+    ("GET", "/stacks"): stacks.stacks,
+    ("POST", "/stacks"): stacks.make_stack,
+    ("GET", "/stacks/new"): stacks.new_stack,
+    ("POST", "/stacks/delete"): stacks.delete,
+    ("GET", "/stack/{stack}"): stacks.stack,
+    ("POST", "/stack/{stack}/{action}"): stacks.act,
+    ("GET", "/alarms"): alarms.alarms,
+    ("POST", "/alarms"): alarms.make_alarm,
+    ("POST", "/alarms/delete"): alarms.delete,
+    ("GET", "/alarm/{alarm}"): alarms.alarm,
+    ("GET", "/usage"): usage.usage,
+    ("GET", "/people"): project_members.people,
+    ("POST", "/people"): project_members.add,
+    ("POST", "/people/take"): project_members.take_away,
+    ("GET", "/users"): users.users,
+    ("POST", "/users/delete"): users.delete,
+    ("GET", "/user/{user}"): users.user,
+    ("POST", "/user/{user}/{action}"): users.change_user,
+    ("POST", "/groups"): users.make_group,
+    ("GET", "/group/{group}"): users.group,
+    ("POST", "/group/{group}/{action}"): users.change_group,
+    ("GET", "/providers"): providers.providers,
+    ("POST", "/providers"): providers.make_provider,
+    ("POST", "/providers/delete"): providers.delete,
+    ("GET", "/provider/{provider}"): providers.provider,
+    ("POST", "/provider/{provider}/{action}"): providers.change_provider,
+    ("POST", "/mappings"): providers.make_mapping,
+    ("GET", "/mapping/{mapping}"): providers.mapping,
+    ("POST", "/mapping/{mapping}"): providers.change_mapping,
+    ("GET", "/projects"): projects.projects,
+    ("POST", "/projects"): projects.make_project,
+    ("GET", "/project/{project}"): project_members.people,
+    ("POST", "/project/{project}"): project_members.add,
+    ("GET", "/limits"): projects.limits,
+    ("GET", "/project/{project}/limits"): projects.limits,
+    ("POST", "/project/{project}/limits"): projects.change_limits,
+    ("GET", "/account"): account.account,
+    ("POST", "/account"): account.change_password,
+}
+WITHOUT_PROJECT = (
+    "/account",
+    "/group",
+    "/project",
+    "/user",
+)  # what is also for who is in no project
+POLICY = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data: {0}; media-src {0}; "
+    "connect-src 'self' {0}; form-action 'self' {0}; base-uri 'none'; frame-ancestors 'none'"
+)
+SITE = re.compile(r"(https?://)(.*?)(:\d+)?")
+NAMED = re.compile(r"[A-Za-z0-9.-]+")  # hosts, in the grammar of such a policy
+
+
+class Console:
+    """The pages, over the cloud's APIs."""
+
+    def __init__(self, site: Site) -> None:
+        self._site = site
+
+    async def handle(self, request: Request) -> Response:
+        """Answer a request of a browser."""
+        visit = Visit(self._site, request, {})
+        request_id = request.context["id"] = f"req-{uuid_text(self._site.env)}"
+        try:
+            response = await self._answer(visit)
+        except BodyTruncated:
+            raise
+        except RingstackError as error:
+            response = await self._failed(visit, error)
+        except Exception:
+            log.exception("%s %s failed (%s)", request.method, request.path, request_id)
+            text = f"The console failed at this page; its log says why ({request_id}).\n".encode()
+            response = Response(500, [("Content-Type", "text/plain")], text)
+        response.headers += [
+            ("Content-Security-Policy", POLICY.format(source_of(visit.object_site))),
+            ("x-openstack-request-id", request_id),
+            ("X-Content-Type-Options", "nosniff"),
+            ("Referrer-Policy", "same-origin"),
+            ("Cross-Origin-Resource-Policy", "same-origin"),
+            ("Cross-Origin-Opener-Policy", "same-origin"),
+        ]
+        if not any(name == "Cache-Control" for name, _ in response.headers):
+            response.headers.append(("Cache-Control", "no-store"))
+        pack(request, response)
+        return response
+
+    async def _answer(self, visit: Visit) -> Response:
+        request = visit.request
+        path = request.path.removeprefix(PREFIX)
+        if path.startswith("/assets/"):
+            stamp, _, name = path.removeprefix("/assets/").partition("/")
+            found = asset(name, stamp)
+            if found is None:
+                raise NotFound("NoPage", "There is no such file.")
+            return found
+        method = "GET" if request.method == "HEAD" else request.method
+        if path == "/ticket" and method == "POST":
+            return await self._ticket(visit)
+        if method != "GET" and not login.is_from_own_page(request):
+            told = f"This was not sent by a page of the console at {request.site}{PREFIX}."
+            raise Refused("OtherOrigin", told)
+        if path == "/login":
+            if method != "POST":
+                return _log_in_page(visit)
+            await visit.read_form(login.FORM_BYTES_MAX)
+            return await self._log_in(visit)
+        if path == "/enter":
+            if method == "POST":
+                await visit.read_form(login.FORM_BYTES_MAX)
+            return self._enter(visit)
+        visit.enter(await login.session_of(visit, login.token_of(request)))
+        session = visit.session
+        if method == "POST" and not path.endswith("/sign"):
+            await visit.read_form()
+        if path == "/logout" and method == "POST":
+            await login.log_out(visit, session)
+            return login.led(f"{PREFIX}/login", login.kept(request, ""))
+        if path == "/project" and method == "POST":
+            moved = await login.into_project(visit, session, visit.field("project"))
+            if moved is None:
+                return login.led(f"{PREFIX}/overview")
+            await login.log_out(visit, session)  # or its token would outlive the log-out to come
+            return login.led(f"{PREFIX}/overview", login.kept(request, moved.token))
+        if path in {"", "/"}:
+            return login.led(f"{PREFIX}/overview")
+        if (visit.field("shown_in") or visit.query.get("shown_in")) not in {None, session.mark}:
+            now = f"you are {session.user_name} in {session.project_name or 'no project'} now"
+            told = f"Nothing was done: that page was of another log-in or project, and {now}."
+            raise Refused("OtherProject", told)
+        page, visit.place = page_of(method, path)
+        if not session.project_id and not path.startswith(WITHOUT_PROJECT):
+            return await show(visit, "nowhere.html")
+        if kinds := lacking(path, session.absent):
+            return await show(visit, "absent.html", 404, kinds=kinds)
+        return await page(visit)
+
+    async def _log_in(self, visit: Visit) -> Response:
+        session, shown = await login.log_in(visit)
+        if session is None:
+            return _log_in_page(visit, 401, **shown)
+        where = login.own_page(visit.field("next"))
+        return login.led(where, login.kept(visit.request, session.token))
+
+    async def _ticket(self, visit: Visit) -> Response:
+        """A link that logs in once, for who shows a token in a header, as no page of another site can."""
+        token = visit.request.header("x-auth-token") or ""
+        visit.enter(await login.session_of(visit, token))
+        ticket = self._site.tickets.make(visit.session)
+        url = f"{visit.request.site}{PREFIX}/enter?{urlencode({'ticket': ticket})}"
+        return Response(
+            200, [("Content-Type", "application/json")], msgspec.json.encode({"url": url})
+        )
+
+    def _enter(self, visit: Visit) -> Response:
+        """Following such a link asks first: nobody is logged in as somebody else behind his back."""
+        is_sure = visit.request.method == "POST"
+        ticket = visit.field("ticket") or visit.query.get("ticket", "")
+        session = self._site.tickets.find(ticket)
+        if session is None:
+            return _log_in_page(visit, 401, message="That link has been used, or is too old.")
+        if not is_sure:
+            return bare(visit, "enter.html", ticket=ticket, session=session)
+        self._site.tickets.end(ticket)
+        return login.led(f"{PREFIX}/overview", login.kept(visit.request, session.token))
+
+    async def _failed(self, visit: Visit, error: RingstackError) -> Response:
+        """What went wrong, in the words of who knows; whoever is not logged in is led there."""
+        request = visit.request
+        if error.code == "LogIn":
+            if request.path == f"{PREFIX}/logout":
+                return login.led(f"{PREFIX}/login", *login.forgotten(request))
+            if request.method != "GET":
+                visit.form = {"next": [_page_before(request)]}
+                return _log_in_page(visit, 401, message=error.message, unsent="yes")
+            target = f"{request.path}?{request.query}" if request.query else request.path
+            where = "" if request.path == PREFIX else f"?next={quote(target, safe='')}"
+            return login.led(f"{PREFIX}/login{where}", *login.forgotten(request))
+        missing = isinstance(error, NotFound)
+        status = 404 if missing else 400 if isinstance(error, Refused) else 503
+        if error.code == "OtherProject":
+            status = 409
+        shown = {"error": error, "missing": missing, "answers": getattr(error, "__notes__", ())}
+        try:
+            return await show(visit, "failure.html", status, **shown)
+        except RingstackError:  # not logged in, or nobody answers
+            text = f"{error.message}\n".encode()
+            return Response(status, [("Content-Type", "text/plain; charset=utf-8")], text)
+
+
+def _log_in_page(visit: Visit, status: int = 200, **shown: str) -> Response:
+    """The form, with what was already filled in; never the password."""
+    known = {name: visit.field(name) for name in ("name", "domain")}
+    following = login.own_page(visit.field("next") or visit.query.get("next", ""))
+    fixed = {"message": "", "receipt": "", "expired": "", "unsent": "", **shown}
+    return bare(visit, "login.html", status, **known, **fixed, next=following)
+
+
+def source_of(site: str) -> str:
+    """A site as a policy names it. That has no way to write an address of IPv6 or a name with "_": then any host, at its port. Pure."""
+    found = SITE.fullmatch(site)
+    if found is None or NAMED.fullmatch(found[2]):
+        return site
+    return f"{found[1]}*{found[3] or ''}"
+
+
+def _page_before(request: Request) -> str:
+    """The page whose form a request brings; "" when that is not known, or was itself the answer to a form."""
+    before = login.came_from(request)
+    try:
+        page_of("GET", before.partition("?")[0].removeprefix(PREFIX))
+    except NotFound:
+        return ""
+    return before
+
+
+def page_of(method: str, path: str) -> tuple[Page, dict[str, str]]:
+    """The page of a path below the prefix, and the path's variables. Raises NotFound."""
+    parts = path.strip("/").split("/")
+    for (known, pattern), page in PAGES.items():
+        wanted = pattern.strip("/").split("/")
+        pairs = list(zip(wanted, parts, strict=False))
+        if known != method or len(wanted) != len(parts):
+            continue
+        found = {one[1:-1]: unquote(part) for one, part in pairs if one.startswith("{")}
+        is_named = all(part and "/" not in part for part in found.values())
+        if is_named and all(one.startswith("{") or one == part for one, part in pairs):
+            return page, found
+    raise NotFound("NoPage", "There is no such page.")

@@ -1,0 +1,1 @@
+"""Layout of the console's charts and diagrams."""

@@ -1,0 +1,1 @@
+"""Operator pages: the ring, nodes and request traces."""

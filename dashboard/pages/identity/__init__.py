@@ -1,0 +1,1 @@
+"""Pages for users, projects, access keys and identity providers."""

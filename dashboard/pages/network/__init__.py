@@ -1,0 +1,1 @@
+"""Pages for networks, routers, floating IPs and security groups."""

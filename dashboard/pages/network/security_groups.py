@@ -1,0 +1,208 @@
+"""Pages of security groups: which connections reach the servers that are in one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Any, NamedTuple
+from urllib.parse import quote
+
+from core.errors import NotFound, Refused
+from core.http.message import Response
+from dashboard import login
+from dashboard.pages.compute.servers import SERVICE, TOP, VERSION, server_names
+from dashboard.pages.network.networks import ask, some_of
+from dashboard.render import show
+from dashboard.request_context import PREFIX, Visit, checked, end_each, is_number
+
+
+class Kind(NamedTuple):
+    """Connections that people have a word for."""
+
+    protocol: str | None
+    port: int | None = None
+
+
+FIELDS = ("kind", "port", "protocol", "source", "range")
+KINDS = {
+    "SSH": Kind("tcp", 22),
+    "Web (HTTP)": Kind("tcp", 80),
+    "Web (HTTPS)": Kind("tcp", 443),
+    "Remote desktop": Kind("tcp", 3389),
+    "Ping": Kind("icmp"),
+    "Everything": Kind(None),
+}
+
+
+def what(rule: Mapping[str, Any]) -> str:
+    """What a rule lets through. Pure."""
+    first, last = rule["port_range_min"], rule["port_range_max"]
+    protocol = rule["protocol"]
+    if protocol is not None and (first, last) == (None, None):
+        return "Ping" if protocol in {"icmp", "ipv6-icmp", "icmpv6"} else f"All {protocol.upper()}"
+    for name, kind in KINDS.items():
+        if kind == (protocol, first) and first == last:
+            return name
+    return f"{protocol.upper()} {first}" + (f" to {last}" if last not in {None, first} else "")
+
+
+def whence(rule: Mapping[str, Any], names: Mapping[str, str]) -> str:
+    """The other side of a rule's connections; `names` are those of groups. Pure."""
+    if rule["remote_group_id"]:
+        return f"servers in {names.get(rule['remote_group_id'], 'another group')}"
+    return str(rule["remote_ip_prefix"] or f"anywhere ({rule['ethertype']})")
+
+
+def rule_from_form(form: Mapping[str, str], group_id: str) -> dict[str, Any]:
+    """Return the Neutron ingress rule that the "Add rule" form describes. Pure.
+
+    Every filled-in field takes effect. Ignoring a port or a source would open more than the user
+    intended, so fields that contradict each other are rejected.
+
+    Args:
+        form: The values of FIELDS. `kind` is a key of KINDS, or anything else for a custom rule.
+            `source` is "group" for the group's own servers; otherwise `range` is the source CIDR,
+            and an empty `range` means any IPv4 address.
+        group_id: The security group that receives the rule.
+
+    Raises:
+        Refused: The port is malformed, or the fields contradict each other.
+    """
+    protocol, first_port, last_port = _protocol_and_ports(form)
+    rule = {
+        "security_group_id": group_id,
+        "direction": "ingress",
+        "protocol": protocol,
+        "port_range_min": first_port,
+        "port_range_max": last_port,
+    }
+    cidr = form["range"].strip()
+    if form["source"] == "group":
+        if cidr:
+            text = "A rule has one source. Clear the CIDR, or choose “IP addresses” as the source."
+            raise Refused("TwoSources", text)
+        return {**rule, "remote_group_id": group_id}
+    if form["source"] == "range" and not cidr:
+        raise Refused("NoSource", "Enter the source CIDR, such as 192.0.2.0/24.")
+    version = "IPv6" if ":" in cidr else "IPv4"
+    return {**rule, "ethertype": version, "remote_ip_prefix": cidr or None}
+
+
+def _protocol_and_ports(form: Mapping[str, str]) -> tuple[str | None, int | None, int | None]:
+    preset, ports = KINDS.get(form["kind"]), form["port"].strip()
+    if preset is None:
+        first, _, last = (part.strip() for part in ports.partition("-"))
+        if not (is_number(first) and is_number(last or first)):
+            raise Refused("BadPort", "Enter a port number, such as 80, or a range: 8000-8080.")
+        return form["protocol"] or "tcp", int(first), int(last or first)
+    if ports not in {"", str(preset.port)} or form["protocol"] not in {"", "tcp", preset.protocol}:
+        text = (
+            f"The rule type “{form['kind']}” has its own protocol and port. "
+            "Choose the type “Custom” to use the ones that you entered."
+        )
+        raise Refused("TwoPorts", text)
+    return preset.protocol, preset.port, preset.port
+
+
+async def groups(visit: Visit, message: str = "") -> Response:
+    """The project's security groups with what they let in."""
+    own = visit.session.project_id
+    found = (await ask(visit, "GET", f"/security-groups?project_id={own}"))["security_groups"]
+    names = {one["id"]: one["name"] for one in found}
+    some, more = some_of(found, visit.query.get("after", ""))
+    rows = [(one, _let_in(one, names)) for one in some]
+    status = 400 if message else 200
+    return await show(visit, "security-groups.html", status, rows=rows, more=more, message=message)
+
+
+def _let_in(group: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
+    rules = [one for one in group["security_group_rules"] if one["direction"] == "ingress"]
+    return sorted({f"{what(one)} from {whence(one, names)}" for one in rules})
+
+
+async def make_group(visit: Visit) -> Response:
+    """A new one, which lets nothing in yet."""
+    try:
+        wanted = {"name": visit.field("name"), "description": ""}
+        made = await ask(visit, "POST", "/security-groups", {"security_group": wanted})
+    except Refused as error:
+        if error.code == "LogIn":
+            raise
+        return await groups(visit, error.message)
+    return login.led(f"{PREFIX}/security-group/{made['security_group']['id']}")
+
+
+async def group(visit: Visit, message: str = "") -> Response:
+    """One group: its rules, and the servers in it."""
+    name = quote(visit.place["group"], safe="")
+    found, ports, servers = await asyncio.gather(
+        ask(visit, "GET", f"/security-groups/{name}"),
+        ask(visit, "GET", f"/ports?project_id={visit.session.project_id}"),
+        server_names(visit),
+    )
+    shown = found["security_group"]
+    inside = {one["device_id"] for one in ports["ports"] if shown["id"] in one["security_groups"]}
+    names = {shown["id"]: shown["name"]}
+    rules = [(one, what(one), whence(one, names)) for one in shown["security_group_rules"]]
+    return await show(
+        visit,
+        "security-group.html",
+        400 if message else 200,
+        group=shown,
+        rules=sorted(rules, key=lambda one: (one[0]["direction"] == "egress", one[1:])),
+        inside={one: servers[one] for one in servers if one in inside},
+        others={one: servers[one] for one in servers if one not in inside},
+        kinds=KINDS,
+        form={name: visit.field(name) for name in FIELDS},
+        place=f"{PREFIX}/security-group/{name}",
+        message=message,
+    )
+
+
+async def act(visit: Visit) -> Response:
+    """Add a rule or end some; put a server into the group, or take some out."""
+    action, name = visit.place["action"], quote(visit.place["group"], safe="")
+
+    async def end(rule: str) -> Any:
+        return await ask(visit, "DELETE", f"/security-group-rules/{quote(rule, safe='')}")
+
+    async def change(server: str, verb: str) -> None:
+        path = f"{TOP}/servers/{quote(server, safe='')}/action"
+        body = {f"{verb}SecurityGroup": {"name": visit.place["group"]}}
+        checked(SERVICE, await visit.ask("POST", path, body, headers=VERSION))
+
+    try:
+        if action == "allow":
+            form = {one: visit.field(one) for one in FIELDS}
+            rule = rule_from_form(form, visit.place["group"])
+            await ask(visit, "POST", "/security-group-rules", {"security_group_rule": rule})
+        elif action == "forbid":
+            await end_each(visit.form.get("rule", []), end)
+        elif action == "guard":
+            await change(visit.field("server"), "add")
+        elif action == "release":
+            await end_each(visit.form.get("server", []), lambda one: change(one, "remove"))
+        else:
+            raise NotFound("BadAction", "There is no such action.")
+    except NotFound:
+        raise
+    except Refused as error:
+        if error.code == "LogIn":
+            raise
+        return await group(visit, error.message)
+    return login.led(f"{PREFIX}/security-group/{name}")
+
+
+async def delete(visit: Visit) -> Response:
+    """Ask once, naming what is meant; then delete groups."""
+    chosen = visit.form.get("group", [])
+    if chosen and visit.field("sure") != "yes":
+        found = [
+            await ask(visit, "GET", f"/security-groups/{quote(one, safe='')}") for one in chosen
+        ]
+        items = [(one["security_group"]["id"], one["security_group"]["name"]) for one in found]
+        return await show(visit, "sure.html", kind="group", items=items, plural="security-groups")
+    await end_each(
+        chosen, lambda one: ask(visit, "DELETE", f"/security-groups/{quote(one, safe='')}")
+    )
+    return login.led(f"{PREFIX}/security-groups")

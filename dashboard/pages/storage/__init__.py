@@ -1,0 +1,1 @@
+"""Pages for buckets, objects, volumes and backups."""

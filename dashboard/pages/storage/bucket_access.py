@@ -1,0 +1,230 @@
+"""Who may use a bucket: told in words, opened to everybody with a warning, closed with one button, or written as a policy."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from typing import Any
+
+from core.errors import NotFound, Refused
+from core.http.message import Response
+from dashboard import login
+from dashboard.login import projects_of
+from dashboard.pages.storage import permissions
+from dashboard.pages.storage.buckets import bucket_url, count_of
+from dashboard.pages.storage.permissions import ARN, Rules, literal
+from dashboard.pages.storage.s3_client import Bucket, Element, bucket_of, element, parse
+from dashboard.render import ask_first, show
+from dashboard.request_context import Visit
+
+SWITCHES = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
+ENFORCED = "BucketOwnerEnforced"
+TEMPLATES = {
+    "public": "Everybody reads",
+    "readers": "Another project reads",
+    "inbox": "Another project only writes",
+}
+
+
+async def bucket_access(visit: Visit, text: str | None = None, message: str = "") -> Response:
+    """What is in force. `text` is a policy that was refused, for the reason of `message`."""
+    bucket = await bucket_of(visit)
+    policy, acl, block, ownership, container, projects = await asyncio.gather(
+        _policy(bucket),
+        bucket.ask("GET", query={"acl": ""}),
+        bucket.configuration("publicAccessBlock"),
+        bucket.configuration("ownershipControls"),
+        visit.objects("HEAD", bucket.name),
+        projects_of(visit, visit.session),
+    )
+    switches = (
+        frozenset(one.name for one in block.parts if one.text == "true") if block else frozenset()
+    )
+    lists = (
+        container.headers.get("x-container-read", ""),
+        container.headers.get("x-container-write", ""),
+    )
+    rules = Rules(policy, _grants(parse(acl.body)), *lists, switches)
+    names = {one["id"]: one["name"] for one in projects}
+    lines = permissions.lines_of(rules, bucket.name, names)
+    try:
+        drafted = "" if text is not None else _drafted(visit, bucket.name, policy, names)
+    except Refused as error:
+        drafted, message = "", error.message
+    return await show(
+        visit,
+        "bucket-access.html",
+        400 if message else 200,
+        projects=projects,
+        bucket=bucket.name,
+        place=bucket_url(bucket.name),
+        lines=lines,
+        summary=permissions.summary(lines, visit.session.project_name),
+        is_blocked=switches == frozenset(SWITCHES),
+        refuses_public="BlockPublicPolicy" in switches,
+        has_lists=ownership is None or ownership.at("Rule", "ObjectOwnership") != ENFORCED,
+        ignores_lists="IgnorePublicAcls" in switches,
+        policy=text if text is not None else drafted or policy,
+        is_drafted=bool(drafted),
+        message=message,
+        templates=TEMPLATES,
+        example=json.dumps(_policy_of(permissions.public_read(bucket.name, "public/"))),
+    )
+
+
+async def _policy(bucket: Bucket) -> str:
+    """The text of the policy, "" without one."""
+    try:
+        return (await bucket.ask("GET", query={"policy": ""})).body.decode()
+    except NotFound as error:
+        if error.code != "NoSuchBucketPolicy":
+            raise
+        return ""
+
+
+def _policy_of(statement: dict[str, Any]) -> dict[str, Any]:
+    return {"Version": "2012-10-17", "Statement": [statement]}
+
+
+def _grants(acl: Element) -> list[tuple[str, str]]:
+    """Grantee and permission, of everybody but the owner. Pure."""
+    owner = acl.at("Owner", "ID")
+    listed = acl.all("AccessControlList")
+    found = []
+    for grant in listed[0].all("Grant") if listed else ():
+        who = grant.at("Grantee", "ID") or grant.at("Grantee", "URI").rpartition("/")[2]
+        if who != owner:
+            found.append((who, grant.at("Permission")))
+    return found
+
+
+def _drafted(visit: Visit, bucket: str, policy: str, names: dict[str, str]) -> str:
+    """The policy with what a template adds, to be looked at before it is saved; "" when none was chosen. Raises Refused."""
+    template, below = visit.query.get("template", ""), visit.query.get("below", "")
+    if template not in TEMPLATES:
+        return ""
+    if template == "public":
+        if visit.query.get("project", "").strip():
+            text = (
+                "This template makes the bucket public. To give access to one project only, "
+                "choose another template. Otherwise, clear the project."
+            )
+            raise Refused("UnusedProject", text)
+        return permissions.with_statement(policy, permissions.public_read(bucket, below))
+    given = visit.query.get("project", "").strip()
+    project = next((found for found, name in names.items() if name == given), given)
+    if not project:
+        raise Refused(
+            "NoProject", "Name the other project, by its id or by its name if you are in it."
+        )
+    objects = f"{ARN}{bucket}/{literal(below)}*"
+    allowed: dict[str, Any] = {"Effect": "Allow", "Principal": {"AWS": project}}
+    if template == "inbox":
+        allowed |= {"Action": "s3:PutObject", "Resource": objects}
+    else:
+        allowed |= {
+            "Action": ["s3:GetObject", "s3:ListBucket"],
+            "Resource": [f"{ARN}{bucket}", objects],
+        }
+    return permissions.with_statement(policy, allowed)
+
+
+# -- changes -------------------------------------------------------------------------------------
+
+
+async def change(visit: Visit) -> Response:
+    """Open, close, block or unblock; or save the policy as it was written."""
+    actions = {"open": _open, "close": _close, "block": _block, "unblock": _unblock, "own": _own}
+    name, bucket = visit.place["action"], await bucket_of(visit)
+    if name == "policy":
+        return await _save(visit, bucket)
+    action = actions.get(name)
+    if action is None:
+        raise NotFound("NoPage", "There is no such action.")
+    question = await action(visit, bucket)
+    return question or login.led(f"{bucket_url(bucket.name)}/access")
+
+
+async def _save(visit: Visit, bucket: Bucket) -> Response:
+    """The API reads it; what it has against it is told with the line."""
+    text = visit.field("policy").replace("\r\n", "\n")
+    try:
+        await _set(bucket, text if text.strip() else "")
+    except Refused as error:
+        return await bucket_access(visit, text, error.message + line_of(text, error.message))
+    return login.led(f"{bucket_url(bucket.name)}/access")
+
+
+async def _set(bucket: Bucket, policy: str) -> None:
+    await bucket.ask("PUT" if policy else "DELETE", query={"policy": ""}, body=policy.encode())
+
+
+def line_of(text: str, message: str) -> str:
+    """Where in a policy the fault is that a message names after its last colon, as " (line 3)"; "" when it cannot be found. Pure."""
+    try:
+        json.loads(text)
+    except json.JSONDecodeError as error:
+        return f" (line {error.lineno}: {error.msg})"
+    except (ValueError, RecursionError):
+        return ""
+    named = message.rpartition(": ")[2]
+    at = text.find(f'"{named}"')
+    return f" (line {text.count(chr(10), 0, at) + 1})" if at >= 0 else ""
+
+
+async def _open(visit: Visit, bucket: Bucket) -> Response | None:
+    """Everybody reads what begins with a prefix, once it is said how much that is."""
+    below = visit.field("below")
+    if visit.field("sure") != "yes":
+        count = await count_of(visit, bucket.name, below)
+        where = f"what begins with “{below}”" if below else f"all of {bucket.name}"
+        return await ask_first(
+            visit,
+            f"Let everybody read {where}?",
+            f"That is {count} now, and whatever is added later. Anybody on the network can read it without a log-in, "
+            "and copies that others make stay when you close it again.",
+            "Make it public",
+            f"{bucket_url(bucket.name)}/access",
+        )
+    await bucket.claim()
+    policy = await _policy(bucket)
+    await _set(
+        bucket, permissions.with_statement(policy, permissions.public_read(bucket.name, below))
+    )
+    return None
+
+
+async def _close(visit: Visit, bucket: Bucket) -> None:
+    """Take one statement out of the policy."""
+    policy = await _policy(bucket)
+    if policy:
+        await _set(bucket, permissions.without_statement(policy, visit.field("statement")))
+
+
+async def _block(visit: Visit, bucket: Bucket) -> None:
+    """All switches on: for policies, and for the lists of both dialects."""
+    del visit
+    switches = (element(name, "true") for name in SWITCHES)
+    await bucket.configure(
+        "publicAccessBlock", element("PublicAccessBlockConfiguration", *switches)
+    )
+
+
+async def _unblock(visit: Visit, bucket: Bucket) -> Response | None:
+    if visit.field("sure") != "yes":
+        return await ask_first(
+            visit,
+            f"Allow public access to {bucket.name} again?",
+            "What its policy and its access control lists open to everybody is open again at once.",
+            "Allow it",
+            f"{bucket_url(bucket.name)}/access",
+        )
+    await bucket.configure("publicAccessBlock", None)
+    return None
+
+
+async def _own(visit: Visit, bucket: Bucket) -> None:
+    """Whether access control lists count."""
+    setting = "ObjectWriter" if visit.field("lists") else ENFORCED
+    rule = element("Rule", element("ObjectOwnership", setting))
+    await bucket.configure("ownershipControls", element("OwnershipControls", rule))

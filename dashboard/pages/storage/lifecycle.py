@@ -1,0 +1,184 @@
+"""Rules by which objects, old versions and unfinished uploads go by themselves, or move to another storage class.
+
+A rule is added or taken away; what other programs have set stays as it is, also where this form has no field for it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from typing import Any, NamedTuple
+
+from core.errors import NotFound, Refused
+from core.http.message import Response
+from dashboard import login
+from dashboard.pages.storage.buckets import bucket_url, count_of
+from dashboard.pages.storage.s3_client import Element, bucket_of, element
+from dashboard.render import ask_first, show
+from dashboard.request_context import Visit, is_number
+
+FIELDS = ("below", "days", "old_days", "newest", "uploads")
+NUMBERS = {
+    "days": "after how many days objects go",
+    "old_days": "after how many days old versions go",
+    "newest": "how many old versions stay",
+    "uploads": "after how many days uploads are given up",
+}
+
+
+class Rule(NamedTuple):
+    """A rule in words."""
+
+    id: str
+    about: str
+    does: list[str]
+    is_on: bool
+
+
+async def lifecycle(visit: Visit, message: str = "") -> Response:
+    """All rules, and a form for one more, which keeps what was wrong in it."""
+    bucket = await bucket_of(visit)
+    found, versioning = await asyncio.gather(
+        bucket.configuration("lifecycle"), bucket.configuration("versioning")
+    )
+    form = {name: visit.field(name) if message else "" for name in FIELDS}
+    example = example_of(form if message else form | {"days": "30", "uploads": "7"})
+    return await show(
+        visit,
+        "lifecycle.html",
+        400 if message else 200,
+        bucket=bucket.name,
+        place=bucket_url(bucket.name),
+        rules=[rule_of(one) for one in found.all("Rule")] if found else [],
+        keeps=bool(versioning and versioning.at("Status")),
+        form=form,
+        message=message,
+        example=json.dumps({"Rules": [example]}),
+    )
+
+
+async def change(visit: Visit) -> Response:
+    """Add a rule, or take some away."""
+    bucket, action = await bucket_of(visit), visit.place["action"]
+    found = await bucket.configuration("lifecycle")
+    rules = list(found.all("Rule")) if found else []
+    if action == "add":
+        try:
+            form = {name: visit.field(name).strip() for name in FIELDS}
+            rules.append(new_rule(form))
+            if form["days"] and visit.field("sure") != "yes":
+                return await _ask(visit, bucket.name, form)
+            await bucket.configure("lifecycle", element("LifecycleConfiguration", *rules))
+        except Refused as error:
+            if error.code == "LogIn":
+                raise
+            return await lifecycle(visit, error.message)
+    elif action == "remove":
+        ended = set(visit.names("rule"))
+        left = [one for one in rules if one.at("ID") not in ended]
+        wanted = element("LifecycleConfiguration", *left) if left else None
+        await bucket.configure("lifecycle", wanted)
+    else:
+        raise NotFound("NoPage", "There is no such action.")
+    return login.led(f"{bucket_url(bucket.name)}/lifecycle")
+
+
+async def _ask(visit: Visit, bucket: str, form: dict[str, str]) -> Response:
+    """What a rule ends nobody has to have looked at, so it is said before how much that may be."""
+    below, days = form["below"], _days(form["days"])
+    return await ask_first(
+        visit,
+        f"Have {f'what begins with “{below}”' if below else f'everything in {bucket}'} deleted after {days}?",
+        f"That is about {await count_of(visit, bucket, below)} now: those that are older already go within a day.",
+        "Add the rule",
+        f"{bucket_url(bucket)}/lifecycle",
+    )
+
+
+# -- rules ---------------------------------------------------------------------------------------
+
+
+def new_rule(form: dict[str, str]) -> Element:
+    """The rule that a form asks for. Pure. Raises Refused for what is no number."""
+    for name, about in NUMBERS.items():
+        if re.fullmatch(r"([1-9][0-9]{0,8})?", form[name]) is None:
+            raise Refused("NoNumber", f"Write a whole number from 1 for {about}.")
+    parts = [element("Filter", element("Prefix", form["below"])), element("Status", "Enabled")]
+    old = []
+    if form["days"]:
+        parts.append(element("Expiration", element("Days", form["days"])))
+    if form["old_days"]:
+        old = [element("NoncurrentDays", form["old_days"])]
+        if form["newest"]:
+            old.append(element("NewerNoncurrentVersions", form["newest"]))
+        parts.append(element("NoncurrentVersionExpiration", *old))
+        if not form["days"]:  # and the marks of deletions that nothing lies under any more
+            marks = element("ExpiredObjectDeleteMarker", "true")
+            parts.append(element("Expiration", marks))
+    elif form["newest"]:
+        raise Refused("NoDays", f"Say, too, {NUMBERS['old_days']}.")
+    if form["uploads"]:
+        days = element("DaysAfterInitiation", form["uploads"])
+        parts.append(element("AbortIncompleteMultipartUpload", days))
+    if len(parts) == 2:
+        raise Refused("NoAction", "Say what goes, and after how many days.")
+    return element("Rule", *parts)
+
+
+def example_of(form: dict[str, str]) -> dict[str, Any]:
+    """The rule of a form as `aws` takes it."""
+    rule: dict[str, Any] = {"Status": "Enabled", "Filter": {"Prefix": form["below"]}}
+    if is_number(form["days"]):
+        rule["Expiration"] = {"Days": int(form["days"])}
+    if is_number(form["old_days"]):
+        rule["NoncurrentVersionExpiration"] = {"NoncurrentDays": int(form["old_days"])}
+    if is_number(form["uploads"]):
+        rule["AbortIncompleteMultipartUpload"] = {"DaysAfterInitiation": int(form["uploads"])}
+    return rule
+
+
+def rule_of(rule: Element) -> Rule:
+    """A rule as people say it. Pure."""
+    does = []
+    if days := rule.at("Expiration", "Days"):
+        does.append(f"objects go after {_days(days)}")
+    if date := rule.at("Expiration", "Date"):
+        does.append(f"objects go on {date[:10]}")
+    if rule.at("Expiration", "ExpiredObjectDeleteMarker") == "true":
+        does.append("marks of deletions go when nothing is left under them")
+    if days := rule.at("NoncurrentVersionExpiration", "NoncurrentDays"):
+        newest = rule.at("NoncurrentVersionExpiration", "NewerNoncurrentVersions")
+        spared = f", but for the newest {newest}" if newest else ""
+        does.append(f"old versions go after {_days(days)}{spared}")
+    for one in rule.all("Transition"):
+        when = f"on {one.at('Date')[:10]}" if one.at("Date") else f"after {_days(one.at('Days'))}"
+        does.append(f"objects move to {one.at('StorageClass')} {when}")
+    for one in rule.all("NoncurrentVersionTransition"):
+        newest = one.at("NewerNoncurrentVersions")
+        spared = f", but for the newest {newest}" if newest else ""
+        days = _days(one.at("NoncurrentDays"))
+        does.append(f"old versions move to {one.at('StorageClass')} after {days}{spared}")
+    if days := rule.at("AbortIncompleteMultipartUpload", "DaysAfterInitiation"):
+        does.append(f"unfinished uploads go after {_days(days)}")
+    return Rule(rule.at("ID"), _about(rule), does, rule.at("Status") == "Enabled")
+
+
+def _days(text: str) -> str:
+    return f"{text} day{'s' * (text != '1')}"
+
+
+def _about(rule: Element) -> str:
+    """Which objects it is about."""
+    filters = rule.all("Filter")
+    both = filters[0].all("And") if filters else []
+    source = both[0] if both else filters[0] if filters else rule
+    said = []
+    if prefix := source.at("Prefix"):
+        said.append(f"begins with “{prefix}”")
+    said += [f"has the tag {one.at('Key')}={one.at('Value')}" for one in source.all("Tag")]
+    if least := source.at("ObjectSizeGreaterThan"):
+        said.append(f"is larger than {int(least):,} bytes")
+    if most := source.at("ObjectSizeLessThan"):
+        said.append(f"is smaller than {int(most):,} bytes")
+    return f"What {' and '.join(said)}" if said else "Everything"

@@ -1,0 +1,108 @@
+"""What a bucket gives to each new object: a time for which nobody removes it, and encryption."""
+
+from __future__ import annotations
+
+import asyncio
+
+from core.errors import NotFound, Refused
+from core.http.message import Response
+from dashboard import login
+from dashboard.pages.storage.buckets import bucket_url
+from dashboard.pages.storage.s3_client import Bucket, Element, bucket_of, element
+from dashboard.render import ask_first, show
+from dashboard.request_context import Visit
+
+METHODS = {
+    "": "Not encrypted",
+    "AES256": "Encrypted (SSE-S3)",
+    "aws:kms": "Encrypted with this key (SSE-KMS)",
+}
+APPLIED = "ApplyServerSideEncryptionByDefault"
+
+
+async def protection(visit: Visit, message: str = "") -> Response:
+    """What is set now."""
+    bucket = await bucket_of(visit)
+    versioning, lock, encryption = await asyncio.gather(
+        bucket.configuration("versioning"),
+        bucket.configuration("object-lock"),
+        bucket.configuration("encryption"),
+    )
+    kept = ("Rule", "DefaultRetention")
+    applied = ("Rule", APPLIED)
+    return await show(
+        visit,
+        "protection.html",
+        400 if message else 200,
+        bucket=bucket.name,
+        place=bucket_url(bucket.name),
+        message=message,
+        keeps=versioning is not None and versioning.at("Status") == "Enabled",
+        is_locked=lock is not None,
+        mode=lock.at(*kept, "Mode") if lock else "",
+        days=lock.at(*kept, "Days") if lock else "",
+        years=lock.at(*kept, "Years") if lock else "",
+        method=encryption.at(*applied, "SSEAlgorithm") if encryption else "",
+        key=encryption.at(*applied, "KMSMasterKeyID") if encryption else "",
+        methods=METHODS,
+    )
+
+
+async def change(visit: Visit) -> Response:
+    """Set one of both; what the API has against it is said on the page."""
+    action, bucket = visit.place["action"], await bucket_of(visit)
+    if action not in {"lock", "encryption"}:
+        raise NotFound("NoPage", "There is no such action.")
+    try:
+        question = await (_lock if action == "lock" else _encrypt)(visit, bucket)
+    except Refused as error:
+        if error.code == "LogIn":
+            raise
+        return await protection(visit, error.message)
+    return question or login.led(f"{bucket_url(bucket.name)}/protection")
+
+
+async def _lock(visit: Visit, bucket: Bucket) -> Response | None:
+    """A default for new versions. Locking itself is for ever, and so is what compliance has retained."""
+    mode, period, unit = (visit.field(name) for name in ("mode", "period", "unit"))
+    if bool(mode) != bool(period.strip()):
+        text = "Default retention needs both a mode and a period. To turn it off, clear both."
+        raise Refused("IncompleteRetention", text)
+    if visit.field("sure") != "yes" and (mode == "COMPLIANCE" or not visit.field("locked")):
+        warning = "A bucket that locks objects does so for ever, and keeps their old versions. "
+        if mode == "COMPLIANCE":
+            warning += (
+                f"In compliance mode nobody can remove what is written from now on before its {period} {unit.lower()} "
+                "are over, not even an administrator: it takes its space until then."
+            )
+        back = f"{bucket_url(bucket.name)}/protection"
+        return await ask_first(
+            visit, f"Lock new objects in {bucket.name}?", warning, "Lock them", back
+        )
+    await bucket.configure("object-lock", lock_of(mode, period, unit))
+    return None
+
+
+def lock_of(mode: str, period: str, unit: str) -> Element:
+    """The configuration of a default, or of none (`mode` is empty). Pure."""
+    on = element("ObjectLockEnabled", "Enabled")
+    if not mode:
+        return element("ObjectLockConfiguration", on)
+    time = element("Years" if unit == "Years" else "Days", period.strip())
+    rule = element("Rule", element("DefaultRetention", element("Mode", mode), time))
+    return element("ObjectLockConfiguration", on, rule)
+
+
+async def _encrypt(visit: Visit, bucket: Bucket) -> None:
+    method, key = visit.field("method"), visit.field("key").strip()
+    if key and method != "aws:kms":
+        text = "A key applies only to SSE-KMS. Choose that method, or clear the key."
+        raise Refused("UnusedKey", text)
+    if not method:
+        await bucket.configure("encryption", None)
+        return
+    parts = [element("SSEAlgorithm", method)]
+    if key:
+        parts.append(element("KMSMasterKeyID", key))
+    rule = element("Rule", element(APPLIED, *parts))
+    await bucket.configure("encryption", element("ServerSideEncryptionConfiguration", rule))

@@ -1,0 +1,225 @@
+"""What a bucket keeps of what was overwritten or deleted: look at it, bring it back, protect it, or remove it for ever."""
+
+from __future__ import annotations
+
+import asyncio
+import datetime as dt
+from urllib.parse import quote, urlencode
+
+from core.errors import NotFound, Refused
+from core.http.message import Response
+from dashboard import login
+from dashboard.pages.storage.buckets import bucket_url, name_in, path_to
+from dashboard.pages.storage.s3_client import Bucket, bucket_of, element, parse
+from dashboard.pages.storage.version_listing import ROWS_MAX, listed, of_object
+from dashboard.render import ask_first, show
+from dashboard.request_context import Visit, end_each
+
+NAMED_MAX = 10  # in a question
+LOOKED_AT = 1000  # versions, for each page of deleted objects
+MODES = ("GOVERNANCE", "COMPLIANCE")
+BYPASS = {"x-amz-bypass-governance-retention": "true"}
+
+
+# -- a bucket ------------------------------------------------------------------------------------
+
+
+async def versions(visit: Visit) -> Response:
+    """Whether old versions are kept, and which objects are deleted but still there."""
+    bucket, query = await bucket_of(visit), visit.query
+    prefix = query.get("begins", "")
+    after = query.get("after", ""), query.get("version", "")
+    state, lock, page = await asyncio.gather(
+        bucket.configuration("versioning"),
+        bucket.configuration("object-lock"),
+        listed(bucket, prefix, LOOKED_AT, after),
+    )
+    deleted = [one for one in page.rows if one.is_newest and one.is_mark]
+    further = page.after
+    if len(deleted) > ROWS_MAX:
+        del deleted[ROWS_MAX:]
+        further = deleted[-1].name, deleted[-1].id
+    return await show(
+        visit,
+        "versions.html",
+        bucket=bucket.name,
+        place=bucket_url(bucket.name),
+        state=state.at("Status") if state else "",
+        is_locked=lock is not None,
+        begins=prefix,
+        deleted=deleted,
+        looked_at=len(page.rows),
+        after=further,
+    )
+
+
+async def change(visit: Visit) -> Response:
+    """Keep versions from now on, keep no more, bring deleted objects back, or remove all that is left of them."""
+    bucket, action = await bucket_of(visit), visit.place["action"]
+    if action in {"keep", "suspend"}:
+        state = element("Status", "Enabled" if action == "keep" else "Suspended")
+        await bucket.configure("versioning", element("VersioningConfiguration", state))
+    elif action == "undelete":
+        await _undelete(bucket, visit.names("mark"))
+    elif action == "purge":
+        marks = visit.names("mark")
+        if marks and visit.field("sure") != "yes":
+            return await _ask_purge(visit, [one.partition(" ")[2] for one in marks])
+        await end_each(marks, lambda mark: _purge(bucket, mark))
+    else:
+        raise NotFound("NoPage", "There is no such action.")
+    return login.led(f"{bucket_url(bucket.name)}/versions")
+
+
+async def _undelete(bucket: Bucket, marks: list[str]) -> None:
+    """Remove marks of deletion, given as `ID NAME`: what lies under each is the newest again."""
+
+    async def remove(mark: str) -> None:
+        version_id, _, name = mark.partition(" ")
+        await bucket.ask("DELETE", name, query={"versionId": version_id})
+
+    await end_each(marks, remove)
+
+
+async def _ask_purge(visit: Visit, names: list[str]) -> Response:
+    more = f", and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
+    return await ask_first(
+        visit,
+        f"Remove all versions of {'this object' if len(names) == 1 else f'these {len(names)} objects'} for ever?",
+        f"Nothing brings them back: {', '.join(names[:NAMED_MAX])}{more}.",
+        "Remove for ever",
+        f"{bucket_url(visit.place['bucket'])}/versions",
+    )
+
+
+async def _purge(bucket: Bucket, mark: str) -> None:
+    """Remove whatever lies under a mark of deletion, and the mark last: cut short, the object is still deleted.
+
+    Raises Refused when it has been written again: that was not meant.
+    """
+    mark_id, _, name = mark.partition(" ")
+
+    async def remove(version_id: str) -> None:
+        await bucket.ask("DELETE", name, query={"versionId": version_id})
+
+    while found := (await of_object(bucket, name)).rows:
+        if found[0].id != mark_id:
+            raise Refused("Written", f"{name} is not deleted any more.")
+        older = [one.id for one in found[1:]]
+        await end_each(older or [mark_id], remove)
+
+
+# -- one version ---------------------------------------------------------------------------------
+
+
+async def version(visit: Visit) -> Response:
+    """All that is known of a version, and how it is protected."""
+    bucket, name, version_id = await bucket_of(visit), name_in(visit), _id_in(visit)
+    about = {"versionId": version_id}
+    head, owner, lock = await asyncio.gather(
+        bucket.ask("HEAD", name, query=about),
+        bucket.ask("GET", name, query={"acl": "", **about}),
+        bucket.configuration("object-lock"),
+    )
+    told, folder = head.headers, name[: name.rstrip("/").rfind("/") + 1]
+    until = told.get("x-amz-object-lock-retain-until-date", "").removesuffix("Z")
+    now = dt.datetime.fromtimestamp(visit.site.env.wall_us() / 1e6, dt.UTC)
+    return await show(
+        visit,
+        "version.html",
+        bucket=bucket.name,
+        place=bucket_url(bucket.name),
+        path=path_to(bucket.name, folder),
+        name=name,
+        label=name.removeprefix(folder),
+        id=version_id,
+        bytes=int(told.get("content-length", 0)),
+        changed=told.get("last-modified", ""),
+        is_own=bool(parse(owner.body).at("Owner", "DisplayName")),
+        can_lock=lock is not None,
+        mode=told.get("x-amz-object-lock-mode", "") if until > now.isoformat() else "",
+        until=until,
+        on_hold=told.get("x-amz-object-lock-legal-hold") == "ON",
+        tomorrow=f"{now + dt.timedelta(days=1):%Y-%m-%d}",
+    )
+
+
+def _id_in(visit: Visit) -> str:
+    """The version that a page is about. Raises NotFound."""
+    found = visit.field("id") or visit.query.get("id", "")
+    if not found:
+        raise NotFound("NoPage", "No version is named.")
+    return found
+
+
+def version_url(bucket: str, name: str, version_id: str) -> str:
+    """The page of a version."""
+    return f"{bucket_url(bucket)}/version?{urlencode({'name': name, 'id': version_id})}"
+
+
+def object_url(bucket: str, name: str) -> str:
+    """The page of an object."""
+    return f"{bucket_url(bucket)}/object?{urlencode({'name': name})}"
+
+
+async def act(visit: Visit) -> Response:
+    """Restore a version, remove it for ever, or change how it is protected."""
+    actions = {"restore": _restore, "remove": _remove, "retain": _retain, "hold": _hold}
+    action = actions.get(visit.place["action"])
+    if action is None:
+        raise NotFound("NoPage", "There is no such action.")
+    return await action(visit, name_in(visit), _id_in(visit))
+
+
+async def _restore(visit: Visit, name: str, version_id: str) -> Response:
+    """A copy of it becomes the newest; nothing is removed, and no bytes move."""
+    bucket = await bucket_of(visit)
+    source = f"/{quote(bucket.name)}/{quote(name)}?versionId={quote(version_id)}"
+    await bucket.ask("PUT", name, query={"x-amz-copy-source": source})
+    return login.led(object_url(bucket.name, name))
+
+
+async def _remove(visit: Visit, name: str, version_id: str) -> Response:
+    place = visit.place["bucket"]
+    if visit.field("sure") != "yes":
+        return await ask_first(
+            visit,
+            f"Remove this version of {name} for ever?",
+            f"It is the one of {visit.field('changed') or version_id}. Nothing brings it back.",
+            "Remove for ever",
+            version_url(place, name, version_id),
+        )
+    bucket = await bucket_of(visit)
+    query = {"versionId": version_id, **(BYPASS if visit.field("bypass") else {})}
+    await bucket.ask("DELETE", name, query=query)
+    if (await of_object(bucket, name)).rows:
+        return login.led(object_url(place, name))
+    return login.led(bucket_url(place, name[: name.rfind("/") + 1]))
+
+
+async def _retain(visit: Visit, name: str, version_id: str) -> Response:
+    """Until the end of a day; without one, the protection ends now, where that is allowed."""
+    place, mode, day = visit.place["bucket"], visit.field("mode"), visit.field("until")
+    wanted = element("Retention")
+    if day:
+        if mode == "COMPLIANCE" and visit.field("sure") != "yes":
+            return await ask_first(
+                visit,
+                f"Retain this version of {name} until {day}?",
+                "Nobody can undo this, not even an administrator: until then the version stays, and takes its space.",
+                "Retain it",
+                version_url(place, name, version_id),
+            )
+        until = element("RetainUntilDate", f"{day}T23:59:59Z")
+        wanted = element("Retention", element("Mode", mode), until)
+    bypass = BYPASS if visit.field("bypass") else {}
+    query = {"retention": "", "versionId": version_id, **bypass}
+    await (await bucket_of(visit)).ask("PUT", name, query=query, body=wanted.render().encode())
+    return login.led(version_url(place, name, version_id))
+
+
+async def _hold(visit: Visit, name: str, version_id: str) -> Response:
+    wanted = element("LegalHold", element("Status", "ON" if visit.field("on") else "OFF"))
+    query = {"legal-hold": "", "versionId": version_id}
+    await (await bucket_of(visit)).ask("PUT", name, query=query, body=wanted.render().encode())
+    return login.led(version_url(visit.place["bucket"], name, version_id))
