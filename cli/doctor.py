@@ -13,7 +13,7 @@ from typing import Any
 
 import click
 
-from apid.operate.findings import ANSWER_S, Finding, of_cloud, serves
+from apid.operate.health_checks import ANSWER_S, Finding, of_cloud, serves
 from apid.operate.processes import processes
 from cli import guests
 from cli.options import data_option

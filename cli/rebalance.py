@@ -15,7 +15,7 @@ from typing import Any, TypeVar
 import click
 from rich.progress import BarColumn, Progress, TextColumn
 
-from apid.operate.live import Stand, Voices
+from apid.operate.cluster_state import Stand, Voices
 from apid.operate.replication import Watch, voices_of
 from cli.ring_view import format_bytes
 from core.duration import duration

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from apid import host_name
+from apid import rename_host
 from core.errors import Conflict
 from core.installation import RENAMING, Config, Installation
 from core.real import write_durably
@@ -51,7 +51,7 @@ def check_rename(installation: Installation, wanted: Config) -> None:
         _in_database(
             installation,
             wanted.database,
-            lambda db: host_name.check_rename(db, config.node, wanted.node),
+            lambda db: rename_host.check_rename(db, config.node, wanted.node),
         )
 
 
@@ -91,7 +91,7 @@ def follow_name(installation: Installation, database: str = "") -> None:
             primary.take_name(installation, config)
     if name != config.node:
         url = database or config.database
-        _in_database(installation, url, lambda db: host_name.rename(db, name, config.node))
+        _in_database(installation, url, lambda db: rename_host.rename(db, name, config.node))
     note.unlink()
 
 

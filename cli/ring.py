@@ -15,7 +15,7 @@ from typing import Any
 import click
 
 from apid.operate import ring_change, ring_facts
-from apid.operate.live import Live, health
+from apid.operate.cluster_state import Live, health
 from apid.operate.replication import look, look_twice
 from apid.operate.ring_change import WEIGHT_DEFAULT, NewDevice, wanted_ring
 from apid.operate.ring_facts import staged_changes

@@ -15,7 +15,7 @@ from core.installation import Installation
 from core.real import RealEnv
 
 if TYPE_CHECKING:
-    from apid.operate.findings import Finding
+    from apid.operate.health_checks import Finding
 
 MIB = 1024 * 1024
 ANSWER_S = 1.0
@@ -23,12 +23,12 @@ ANSWER_S = 1.0
 
 def troubles(installation: Installation, rows: list[dict[str, Any]]) -> list[Finding]:
     """What a person should do something about: daemons that do not respond, devices that do not work."""
-    from apid.operate import findings  # which takes time to load
+    from apid.operate import health_checks  # which takes time to load
 
     silent = [row for row in rows if row.get("silent")]
     serving = {row["name"] for row in rows if row["ready"] and row not in silent}
-    devices = asyncio.run(findings.devices(RealEnv(), installation, ANSWER_S, only=serving))
-    return [one for one in (*map(findings.process_finding, silent), *devices) if not one.good]
+    devices = asyncio.run(health_checks.devices(RealEnv(), installation, ANSWER_S, only=serving))
+    return [one for one in (*map(health_checks.process_finding, silent), *devices) if not one.good]
 
 
 @click.command()

@@ -16,11 +16,11 @@ from urllib.parse import urlencode, urljoin, urlsplit
 
 from lxml import html
 
-from apid.identity import open_identity
+from apid.control_plane import compose
 from apid.main import Mounts
 from apid.operate.app import PREFIX, TYPE, make_app
-from apid.plane import compose
 from apid.remote import Remote
+from apid.services.identity import open_identity
 from apid.storage import account_in
 from authd.authentication import door
 from computed.contract import Capacity

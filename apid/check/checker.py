@@ -10,7 +10,7 @@ import msgspec
 
 from apid.check.compare import Difference, compare, lasting
 from apid.check.gather import gather
-from apid.check.mend import MENDERS, Services
+from apid.check.repair import MENDERS, Services
 from core import limits
 from core.api.app import refusal
 from core.api.fault import JSON, Fault

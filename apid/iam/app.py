@@ -11,10 +11,10 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from apid.iam import keys, members, policies, security_tokens
-from apid.iam.asked import Asked, Result, not_built
-from apid.iam.door import CONTEXT, HOLDER, signed_door
+from apid.iam import entities, keys, policies, sts
+from apid.iam.authentication import CONTEXT, HOLDER, signed_door
 from apid.iam.operation import Operation
+from apid.iam.request import Asked, Result, not_built
 from apid.iam.rules import CHANGE, RULES, SHOW
 from authd.accounts import numbers
 from authd.accounts.members import changed
@@ -55,9 +55,9 @@ class Service(NamedTuple):
 
 
 IAM = Service(
-    "iam", "2010-05-08", {**members.operations(), **keys.operations(), **policies.operations()}
+    "iam", "2010-05-08", {**entities.operations(), **keys.operations(), **policies.operations()}
 )
-STS = Service("sts", "2011-06-15", security_tokens.OPERATIONS)
+STS = Service("sts", "2011-06-15", sts.OPERATIONS)
 
 
 class QueryApi:

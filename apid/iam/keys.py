@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
-from apid.iam.asked import Asked, Result, invalid, shown_time
-from apid.iam.members import named
+from apid.iam.entities import named
 from apid.iam.operation import Operation, changing, listing
+from apid.iam.request import Asked, Result, invalid, shown_time
 from authd.accounts.members import USER, changed
 from authd.credential import credentials
 from authd.credential.access_keys import STATUS

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
-from apid.iam.asked import Asked, Result
+from apid.iam.request import Asked, Result
 
 Handler = Callable[[Asked], Awaitable[Result]]
 PAGED = frozenset({"Marker", "MaxItems"})

@@ -8,7 +8,10 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from apid.iam.asked import (
+from apid.iam.entities import DESCRIPTION_CHARS_MAX, named
+from apid.iam.names import BUILT_IN, NAME, PATH, PATH_PREFIX, arn_of, policy_arn
+from apid.iam.operation import Operation, changing, listing, reading
+from apid.iam.request import (
     Asked,
     Result,
     check_together,
@@ -18,9 +21,6 @@ from apid.iam.asked import (
     shown_tags,
     shown_time,
 )
-from apid.iam.members import DESCRIPTION_CHARS_MAX, named
-from apid.iam.names import BUILT_IN, NAME, PATH, PATH_PREFIX, arn_of, policy_arn
-from apid.iam.operation import Operation, changing, listing, reading
 from authd.accounts import policies
 from authd.accounts.members import GROUP, ROLE, USER
 from core.errors import Refused

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from apid.operate.live import Live, Stand, Steps, Voices, bytes_of_moves
+from apid.operate.cluster_state import Live, Stand, Steps, Voices, bytes_of_moves
 from ring.epoch import Epoch
 from ring.goal import Goal
 from ring.store import RingStore

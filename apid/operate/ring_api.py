@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from apid.operate import ring_change, rules
-from apid.operate.live import Live, Stand
+from apid.operate.cluster_state import Live, Stand
 from apid.operate.replication import voices_of
 from apid.operate.ring_change import NewDevice, Planned
 from apid.operate.ring_report import SLICES_MAX, places, report

@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from apid.operate.live import Live, Voices, bytes_of_moves
+from apid.operate.cluster_state import Live, Voices, bytes_of_moves
 from apid.operate.ring_facts import cannot_lose, staged_changes
 from core.errors import Conflict, NotFound, Refused
 from core.installation import IDENTITY, RENAMING, Installation

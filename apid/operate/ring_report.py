@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from apid.operate.live import Live, Steps, health
+from apid.operate.cluster_state import Live, Steps, health
 from objectd.wire import DeviceStatus
 from ring.device import Device
 from ring.epoch import Epoch

@@ -9,11 +9,10 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
-from apid.operate import findings
-from apid.operate.live import Live, Stand
+from apid.operate import health_checks
+from apid.operate.cluster_state import Live, Stand
 from apid.operate.nodes import of_cloud
 from apid.operate.processes import processes
-from apid.operate.recent import Recent
 from apid.operate.replication import Watch, look
 from apid.operate.ring_change import wanted_ring
 from apid.operate.ring_facts import staged_changes
@@ -21,6 +20,7 @@ from apid.operate.ring_report import Moving, space_of
 from apid.operate.slow_requests import slowest
 from apid.operate.space import Point, described
 from apid.operate.space_log import history, note
+from apid.operate.ttl_cache import Recent
 from core.api.context import RequestContext
 from core.api.fault import Fault
 from core.api.in_process_client import LocalApps
@@ -60,7 +60,7 @@ class Sight(NamedTuple):
 class Health(NamedTuple):
     """The findings of one moment, and the processes of this machine."""
 
-    findings: list[findings.Finding]
+    findings: list[health_checks.Finding]
     processes: list[dict[str, Any]]
     looked_us: int
 
@@ -138,7 +138,7 @@ class Service:
 
     async def _find(self) -> Health:
         rows = await self.env.offload(lambda: processes(self.installation))
-        found = await findings.of_cloud(self.env, self.installation, rows, self._agents)
+        found = await health_checks.of_cloud(self.env, self.installation, rows, self._agents)
         return Health(found, rows, self.env.wall_us())
 
     async def _agents(self) -> list[dict[str, Any]]:

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 import pytest
 
-import apid.basic
+import apid.basic_auth
 from authd.authentication import door
 from core.api.fault import Fault
 from core.auth.identity import Identity
@@ -34,7 +34,9 @@ def come(site: IdentitySite, name: str, secret: str) -> Identity | int | None:
     headers = {b"authorization": b"Basic " + given}
     request = Request("GET", "/prometheus/api/v1/query", "", headers)
     try:
-        found: Identity | None = site.run(apid.basic.basic_door(site.authority, by_token)(request))
+        found: Identity | None = site.run(
+            apid.basic_auth.basic_door(site.authority, by_token)(request)
+        )
     except Fault as fault:
         return fault.status
     return found
@@ -69,7 +71,7 @@ def test_an_access_key_that_access_rules_bind_opens_nothing(
     async def signer(*_: object) -> tuple[str, Identity]:
         return "s3cret", identity
 
-    monkeypatch.setattr(apid.basic, "signer_of", signer)
+    monkeypatch.setattr(apid.basic_auth, "signer_of", signer)
     assert come(site, "key", "s3cret") == identity
     assert come(site, "key", "other") == 401
     identity = msgspec.structs.replace(identity, access_limited=True)
@@ -84,6 +86,6 @@ def test_a_log_in_that_has_to_wait_loses_nothing(
     async def busy(*_: object) -> None:
         raise Fault(429, "Too many log-ins at once.")
 
-    monkeypatch.setattr(apid.basic, "application_credential", busy)
+    monkeypatch.setattr(apid.basic_auth, "application_credential", busy)
     with pytest.raises(Unavailable):
         come(site, "somebody", "s3cret")

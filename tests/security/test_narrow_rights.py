@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from apid import basic
+from apid import basic_auth
 from authd.authentication import door
 from core.api.fault import Fault
 from core.auth.authenticator import Authenticator
@@ -190,14 +190,14 @@ def test_access_rules_hold_for_who_comes_with_a_name_and_a_secret(
         del authority
         return signers.get(access)
 
-    monkeypatch.setattr(basic, "signer_of", signer_of)
+    monkeypatch.setattr(basic_auth, "signer_of", signer_of)
 
     def status(name: str, secret: str, path: str = "/api/v1/query") -> int:
         coded = b64encode(f"{name}:{secret}".encode())
         request = Request("GET", f"/prometheus{path}", "", {b"authorization": b"Basic " + coded})
         by_token = door(site.authority, "metric-storage", "/prometheus")
         try:
-            found = site.run(basic.basic_door(site.authority, by_token)(request))
+            found = site.run(basic_auth.basic_door(site.authority, by_token)(request))
         except Fault as fault:
             return fault.status
         return 200 if found is not None else 401

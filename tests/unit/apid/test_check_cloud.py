@@ -9,7 +9,7 @@ import pytest
 import sqlalchemy as sa
 
 from apid.check.checker import Checker, Mended, Wanted
-from apid.check.mend import Services
+from apid.check.repair import Services
 from blockd.db import attachments, volumes
 from computed.contract import RUNNING
 from computed.db import servers

@@ -10,7 +10,7 @@ import pytest
 
 from apid.check.compare import Difference, compare, lasting
 from apid.check.facts import COLUMNS, SEEN
-from apid.check.mend import MENDERS
+from apid.check.repair import MENDERS
 from apid.check.rules import RULES
 
 NOW_US = 10**15

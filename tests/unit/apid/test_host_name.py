@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import sqlalchemy as sa
 
-from apid import host_name
+from apid import rename_host
 from computed.db import hosts
 from core.errors import Conflict
 from core.sql import rows
@@ -16,7 +16,7 @@ from tests.block_site import BlockSite
 from tests.compute_site import ComputeSite
 
 PAST = {"compute_console", "compute_verdict"}  # tell where something was
-HELD = {host_name.SERVERS.name, host_name.ATTACHMENTS.name}  # forbid another name
+HELD = {rename_host.SERVERS.name, rename_host.ATTACHMENTS.name}  # forbid another name
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def test_every_column_of_hosts_is_thought_of(site: ComputeSite) -> None:
         async with site.database.read() as db:
             return await db.run_sync(with_hosts)
 
-    assert HELD <= site.run(look()) <= {*host_name.NAMED, *PAST, *HELD}
+    assert HELD <= site.run(look()) <= {*rename_host.NAMED, *PAST, *HELD}
 
 
 def test_a_host_without_servers_takes_another_name(site: ComputeSite) -> None:
@@ -48,8 +48,8 @@ def test_a_host_without_servers_takes_another_name(site: ComputeSite) -> None:
 
     async def rename(old: str, new: str) -> dict[str, str]:
         async with site.database.write() as db:
-            await host_name.check_rename(db, old, new)
-            await host_name.rename(db, old, new)
+            await rename_host.check_rename(db, old, new)
+            await rename_host.rename(db, old, new)
             return {row["name"]: row["id"] for row in await rows.rows(db, hosts.TABLE.select())}
 
     with pytest.raises(Conflict, match="shelve"):
@@ -70,8 +70,8 @@ def blocks(tmp_path: Path) -> Iterator[BlockSite]:
 
 async def renamed(site: BlockSite, old: str, new: str) -> None:
     async with site.database.write() as db:
-        await host_name.check_rename(db, old, new)
-        await host_name.rename(db, old, new)
+        await rename_host.check_rename(db, old, new)
+        await rename_host.rename(db, old, new)
 
 
 def test_what_a_node_serves_to_others_is_asked_of_it_by_its_new_name(blocks: BlockSite) -> None:

@@ -11,10 +11,10 @@ from pathlib import Path
 import msgspec
 import yaml
 
-from apid.operate.recent import Recent
 from apid.operate.replication import Watch
 from apid.operate.ring_report import disks_of
 from apid.operate.slow_requests import slowest, traced
+from apid.operate.ttl_cache import Recent
 from cli.rebalance import describe
 from core.api.route import PUBLIC
 from objectd.wire import DeviceStatus

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from apid.operate.findings import room
+from apid.operate.health_checks import room
 from apid.operate.space import Point, described, full_in_s
 from apid.operate.space_log import FILE, KEPT, history, note
 from core.duration import duration

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from apid.stacks import roles_of, token_of
+from apid.services.orchestration import roles_of, token_of
 from core.auth.authenticator import Authenticator
 from core.auth.service_token import ServiceIdentity
 from proxy.caller import caller_of

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from apid.operate.findings import certificate, device_finding, faults_of, process_finding
+from apid.operate.health_checks import certificate, device_finding, faults_of, process_finding
 from objectd import wire
 
 

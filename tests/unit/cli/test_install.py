@@ -13,7 +13,7 @@ import pytest
 from click.testing import CliRunner
 from msgspec.structs import replace
 
-from apid.identity import is_alone
+from apid.services.identity import is_alone
 from cli.install import (
     REGION,
     device_paths,

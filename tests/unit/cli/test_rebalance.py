@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from apid.operate.live import Live, bytes_of_moves, health
+from apid.operate.cluster_state import Live, bytes_of_moves, health
 from cli.rebalance import show_health
 from objectd.wire import PiecesRow
 from ring.build import build, build_all

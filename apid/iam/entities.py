@@ -7,7 +7,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from apid.iam.asked import (
+from apid.iam.names import NAME, PATH, PATH_PREFIX, SHORT_NAME, arn
+from apid.iam.operation import Operation, changing, listing, reading
+from apid.iam.request import (
     Asked,
     Result,
     check_together,
@@ -17,8 +19,6 @@ from apid.iam.asked import (
     shown_tags,
     shown_time,
 )
-from apid.iam.names import NAME, PATH, PATH_PREFIX, SHORT_NAME, arn
-from apid.iam.operation import Operation, changing, listing, reading
 from authd.accounts import members
 from authd.accounts.members import GROUP, ROLE, USER
 from authd.identity import users

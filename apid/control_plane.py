@@ -8,11 +8,12 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
-from apid import blocks, images, meters, networks, servers, stacks
 from apid.check.checker import Checker
-from apid.check.mend import Services
+from apid.check.repair import Services
 from apid.iam.app import open_iam
 from apid.remote import Remote
+from apid.services import block_storage, compute, image, network, orchestration
+from apid.services import telemetry as meters
 from authd import purge
 from authd.app import make_app
 from authd.service import Authority
@@ -41,15 +42,15 @@ async def compose(
 ) -> Plane:
     """Bring the tables of all services up to date and put them together; `loops` are the caller's to run."""
     local, callbacks = LocalApps(), Callbacks()
-    network_service = await networks.open_networks(authority, installation, config, callbacks)
-    image_service = await images.open_images(authority, remote, installation, config, callbacks)
+    network_service = await network.open_networks(authority, installation, config, callbacks)
+    image_service = await image.open_images(authority, remote, installation, config, callbacks)
     image_api = ImageAPI(image_service.library)
-    block_service = await blocks.open_blocks(
+    block_service = await block_storage.open_blocks(
         authority, remote, installation, config, image_api, callbacks
     )
-    below = servers.Below(network_service.api, block_service.api, image_api, local, callbacks)
-    compute_service = await servers.open_servers(authority, remote, installation, config, below)
-    stack_service = await stacks.open_stacks(authority, installation, config, local)
+    below = compute.Below(network_service.api, block_service.api, image_api, local, callbacks)
+    compute_service = await compute.open_servers(authority, remote, installation, config, below)
+    stack_service = await orchestration.open_stacks(authority, installation, config, local)
     telemetry = await meters.open_meters(authority, remote, installation, config, local)
     apps = [
         make_app(authority, api_url(config)),

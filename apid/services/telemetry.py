@@ -6,9 +6,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from apid.basic import basic_door
+from apid.basic_auth import basic_door
 from apid.remote import Remote
-from apid.stacks import roles_of
+from apid.services.orchestration import roles_of
 from authd.authentication import door
 from authd.service import Authority
 from core.api.app import App

@@ -10,9 +10,9 @@ from typing import Any
 
 import msgspec
 
-from apid.iam.asked import Asked, Result, invalid, shown_time
 from apid.iam.names import SHORT_NAME, arn, arn_of
 from apid.iam.operation import Operation, reading
+from apid.iam.request import Asked, Result, invalid, shown_time
 from authd.accounts import members, numbers, sessions
 from authd.accounts.sessions import Made
 from core.api.query_protocol import QueryFault

@@ -1,0 +1,1 @@
+"""Construction of each control-plane service inside the API process."""
