@@ -40,10 +40,10 @@ $(DEV_STAMP): requirements-dev.txt pyproject.toml setup.sh
 
 # Looked at each time: it may have failed for want of a network, or of root.
 guests: $(RUN_STAMP)
-	@$(BIN)/python -m cli.guests
+	@$(BIN)/python -m cli.cloud.compute_prerequisites
 
 install: setup ## As root: the command for all users, and a service that starts the cloud with the machine
-	@$(BIN)/python -m cli.autostart $(DATA_OPTION)
+	@$(BIN)/python -m cli.cloud.systemd $(DATA_OPTION)
 
 up: setup ## Start a cloud and run the demo; accepts DATA=DIR OBJECT_PORT=N API_PORT=N
 	@$(BIN)/ringstack demo --stay $(DATA_OPTION) $(PORT_OPTIONS)

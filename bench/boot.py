@@ -11,8 +11,8 @@ import time
 from typing import Any, NamedTuple
 
 from bench.quantile import percentiles_ms
-from cli.openstack import OpenStack, until
-from cli.seed import IMAGE, PRIVATE
+from cli.api_client import OpenStack, until
+from cli.cloud.default_resources import IMAGE, PRIVATE
 from core.errors import NotFound, Refused
 
 COMPUTE, NETWORK, IMAGES = "/compute/v2.1", "/network/v2.0", "/image/v2/images"

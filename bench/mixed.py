@@ -22,7 +22,7 @@ from bench.connection import Answer, Failed
 from bench.key import KEY_COUNT, key_body, key_name
 from bench.object import remove
 from bench.target import Target
-from cli.env import near_variables
+from cli.cloud.env import near_variables
 from core.errors import failure_reason
 from core.installation import Installation
 

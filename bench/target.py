@@ -18,8 +18,8 @@ from bench.client import Client, S3Client, SwiftClient
 from bench.connection import Failed
 from bench.peer_swift import SwiftPeer
 from bench.processes import cpu_seconds, memory_bytes
-from cli.env import near_variables
-from cli.whose import meaning
+from cli.cloud.env import near_variables
+from cli.locate_data_dir import meaning
 from core.installation import Installation
 
 S3, SWIFT = "s3", "swift"

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from cli.openstack import OpenStack
+from cli.api_client import OpenStack
 from core.errors import Unavailable
 from core.installation import Installation, Secrets
 
@@ -77,7 +77,7 @@ async def state_of_password(cloud: OpenStack, password: str) -> str:
 def _trouble(installation: Installation, name: str, state: str) -> str:
     if state == RIGHT:
         return ""
-    from cli.up import own_command  # much to load, for a rare day
+    from cli.cloud.up import own_command  # much to load, for a rare day
 
     new = f"`{own_command(installation)('password')}` makes a new one"
     if state in REASONS:

@@ -16,34 +16,37 @@ import click
 from core.errors import Refused, RingstackError, describe
 
 COMMANDS = {
-    "up": ("cli.up", "Start a cloud on this machine (made at the first start)."),
-    "down": ("cli.down", "Stop the cloud."),
-    "status": ("cli.status", "Every process, with its ports and memory."),
-    "env": ("cli.env", "Credentials of this cloud for the usual tools."),
-    "console": ("cli.console", "A link that opens the console in a browser, once."),
-    "password": ("cli.password", "A new password for the administrator."),
-    "keys": ("cli.keys", "Keys that seal tokens, and their rotation."),
-    "key": ("cli.key", "Master keys of encrypted objects."),
-    "logs": ("cli.logs", "Recent log lines of the daemons."),
-    "doctor": ("cli.doctor", "Check this machine and the running cloud."),
-    "demo": ("cli.demo", "Store a directory, kill a storage node, read everything back."),
-    "node": ("cli.node", "Machines of this cloud: let them join, list and remove them."),
-    "ring": ("cli.ring", "Devices, placement and rebalancing."),
-    "nat": ("cli.nat", "Let guests out to the world by this machine's address."),
-    "image": ("cli.image", "Images: from files, URLs and the indexes of distributions."),
-    "volume": ("cli.volume", "Volumes on this machine: a block device, or an NBD address."),
+    "up": ("cli.cloud.up", "Start a cloud on this machine (made at the first start)."),
+    "down": ("cli.cloud.down", "Stop the cloud."),
+    "status": ("cli.cloud.status", "Every process, with its ports and memory."),
+    "env": ("cli.cloud.env", "Credentials of this cloud for the usual tools."),
+    "console": ("cli.cloud.console", "A link that opens the console in a browser, once."),
+    "password": ("cli.cloud.password", "A new password for the administrator."),
+    "keys": ("cli.services.token_keys", "Keys that seal tokens, and their rotation."),
+    "key": ("cli.services.encryption_keys", "Master keys of encrypted objects."),
+    "logs": ("cli.cloud.logs", "Recent log lines of the daemons."),
+    "doctor": ("cli.cloud.doctor", "Check this machine and the running cloud."),
+    "demo": ("cli.demo.objects", "Store a directory, kill a storage node, read everything back."),
+    "node": ("cli.cluster.node", "Machines of this cloud: let them join, list and remove them."),
+    "ring": ("cli.cluster.ring", "Devices, placement and rebalancing."),
+    "nat": ("cli.cloud.nat", "Let guests out to the world by this machine's address."),
+    "image": ("cli.services.image", "Images: from files, URLs and the indexes of distributions."),
+    "volume": (
+        "cli.services.volume",
+        "Volumes on this machine: a block device, or an NBD address.",
+    ),
     "fsck": ("cli.fsck.command", "Prove that every object is there in full, or say what is not."),
-    "sweep": ("cli.sweep", "Reclaim tombstones, drop blobs that nothing names."),
-    "scrub": ("cli.scrub", "Read and verify everything now; repair what is bad."),
-    "meter": ("cli.meter", "What the cloud measures of itself."),
-    "usage": ("cli.usage", "Who had what in a month, and what it cost."),
-    "why": ("cli.why", "Why an object or a server is where it is."),
+    "sweep": ("cli.cluster.sweep", "Reclaim tombstones, drop blobs that nothing names."),
+    "scrub": ("cli.cluster.scrub", "Read and verify everything now; repair what is bad."),
+    "meter": ("cli.services.meter", "What the cloud measures of itself."),
+    "usage": ("cli.services.usage", "Who had what in a month, and what it cost."),
+    "why": ("cli.cluster.why", "Why an object or a server is where it is."),
     "check": (
-        "cli.check",
+        "cli.testing.check",
         "Does the cloud agree with itself? And fault tests on clusters of their own.",
     ),
-    "sim": ("cli.sim", "Deterministic simulation of the storage cluster."),
-    "bench": ("cli.bench", "Load benchmarks."),
+    "sim": ("cli.testing.sim", "Deterministic simulation of the storage cluster."),
+    "bench": ("cli.testing.bench", "Load benchmarks."),
 }
 
 
@@ -66,7 +69,7 @@ class OfRoot(Refused):
 
 def again_as_root(arguments: list[str], data: Path) -> None:
     """Become the same command under `sudo`, which decides whether this user may. Returns where there is none."""
-    from cli.whose import VARIABLE
+    from cli.locate_data_dir import VARIABLE
 
     if sudo := shutil.which("sudo"):
         click.echo("the cloud is root's: going on with sudo", err=True)

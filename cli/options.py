@@ -10,9 +10,9 @@ from typing import Any, TypeVar
 
 import click
 
-from cli.guests import COMPUTE
+from cli.cloud.compute_prerequisites import COMPUTE
+from cli.locate_data_dir import as_it_runs, default_data, expanded
 from cli.ownership import check_ours, hand_over_after
-from cli.whose import as_it_runs, default_data, expanded
 from core.installation import Installation
 
 Command = TypeVar("Command", bound=Callable[..., Any])

@@ -19,7 +19,7 @@ from core.real import is_empty, write_durably
 
 CONFIG = "config.json"
 SECRETS = "secrets.json"
-RENAMING = "renaming"  # the former name and zone, until all else has those of the settings: see `cli.rename`
+RENAMING = "renaming"  # the former name and zone, until all else has those of the settings: see `cli.cluster.rename`
 IDENTITY = "device.json"  # at the root of each device
 NOT_FOR_DEVICES = frozenset(  # of the data directory
     {"block", "compute", "devices", "identity", "keys", "known", "logs", "policy"}

@@ -18,9 +18,9 @@ from pathlib import Path
 
 import msgspec
 
-from cli import guests
-from cli.install import CODEC, install
-from cli.node import repair_now, store_welcome
+from cli.cloud import compute_prerequisites
+from cli.cloud.init_data_dir import CODEC, install
+from cli.cluster.node import repair_now, store_welcome
 from core.auth import keyring
 from core.errors import Refused, Unavailable
 from core.real import RealEnv
@@ -120,7 +120,7 @@ class LiveCluster:
             zone=first.zone,
             cluster_listen=first.cluster_listen,
             objectd_count=1,
-            without=(guests.COMPUTE,),
+            without=(compute_prerequisites.COMPUTE,),
         )
         keyring.create(first.installation.keys, RealEnv())  # as its first start would
         for node in self.nodes[1:]:
@@ -184,7 +184,7 @@ class LiveCluster:
             *("--cluster-listen", node.cluster_listen, "--listen", node.address),
             *("--devices", str(self.device_count), "--objectd-count", "1"),
             *("--object-port", str(OBJECT_PORT), "--api-port", str(API_PORT), "--proxies", "1"),
-            *("--without", guests.COMPUTE),
+            *("--without", compute_prerequisites.COMPUTE),
         )
         return node
 

@@ -12,7 +12,7 @@ import time
 from pathlib import Path
 from typing import Any
 
-from cli.whose import meaning
+from cli.locate_data_dir import meaning
 from core.errors import Unavailable
 from core.installation import Installation
 from core.real import FAULTS_FILE, FaultsWanted, FaultyDisk

@@ -9,9 +9,9 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from cli import guests
+from cli.api_client import OpenStack
+from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
-from cli.openstack import OpenStack
 from core.installation import Installation
 from core.runtime.netns import host_namespace
 from networkd.agent.netns import within
@@ -29,7 +29,7 @@ class Machines:
     def __init__(self, root: Path, *, alone: bool = False) -> None:
         """Start alpha. With `alone`, it has default settings and beta does not join."""
         with installing.alone():
-            guests.install()
+            compute_prerequisites.install()
             guest_image.install_tools()
             guest_image.image()  # made where packages can be had
         self.root = root

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from cli import guests
+from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
 from tests import installing
 from tests.machines import until
@@ -25,7 +25,7 @@ PACKAGES = ("ansible==11.13.0", "openstacksdk==4.5.0")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     """A cloud that runs guests."""
     with installing.alone():
-        guests.install()
+        compute_prerequisites.install()
         guest_image.install_tools()
     running = RunningCloud(tmp_path_factory.mktemp("ansible") / "data")
     running.up(guests=True)

@@ -18,8 +18,8 @@ import pytest
 from websockets import ConnectionClosed, Origin
 from websockets.asyncio.client import connect
 
-from cli import own_certificate
-from cli.up import free_port
+from cli.cloud import self_signed
+from cli.cloud.up import free_port
 from core.installation import Installation
 from tests import installing
 from tests.machines import until
@@ -38,7 +38,7 @@ class Front:
         self.ports = free_port("127.0.0.1"), free_port("127.0.0.1")
         self.certificate, self.key = directory / "cloud.pem", directory / "cloud.key"
         now = dt.datetime.now(dt.UTC)
-        own_certificate.make(self.certificate, self.key, ["127.0.0.1"], now)
+        self_signed.make(self.certificate, self.key, ["127.0.0.1"], now)
         both = self.certificate.read_text() + self.key.read_text()
         (directory / "cloud-and-key.pem").write_text(both)
         self.cloud = RunningCloud(directory / "data")

@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
-from cli import guests
+from cli.cloud import compute_prerequisites
 from computed.agent.domain_xml import Surroundings
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.libvirt_driver import LibvirtHypervisor
@@ -57,7 +57,7 @@ async def in_memory(root: Path) -> AsyncIterator[Hypervisor]:
 async def by_libvirt(root: Path) -> AsyncIterator[Hypervisor]:
     """A libvirtd of this test's own, in a namespace with one tap."""
     with installing.alone():
-        guests.install()
+        compute_prerequisites.install()
     nbd_tools.install("qemu-img")
     name = f"rs-t{uuid.uuid4().hex[:8]}"
     await netns.ensure(name)

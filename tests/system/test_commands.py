@@ -16,8 +16,8 @@ from typing import Any
 import pytest
 import requests
 
-from cli.openstack import OpenStack
-from cli.seed import flavors, is_seeded
+from cli.api_client import OpenStack
+from cli.cloud.default_resources import flavors, is_seeded
 from core.installation import Installation
 from tests.running_cloud import BIN, RunningCloud, kill, wait_gone
 from tests.system.swift import Swift

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from cli.openstack import OpenStack
+from cli.api_client import OpenStack
 from core.errors import Unavailable
 from core.installation import Installation
 from core.real import RealEnv

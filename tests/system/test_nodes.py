@@ -11,10 +11,10 @@ from pathlib import Path
 
 import pytest
 
-from cli.check_plane import process
-from cli.node import servers_on
-from cli.openstack import OpenStack
-from cli.openstack import until as appears
+from cli.api_client import OpenStack
+from cli.api_client import until as appears
+from cli.cluster.node import servers_on
+from cli.testing.check_plane import process
 from core.auth import keyring
 from core.installation import Installation
 from tests.running_cloud import BIN, RunningCloud

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.up import free_port
+from cli.cloud.up import free_port
 from tests import old_data
 from tests.old_data import contents as was
 from tests.running_cloud import RunningCloud

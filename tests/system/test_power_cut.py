@@ -13,7 +13,7 @@ from typing import Any
 import openstack
 import pytest
 
-from cli import guests
+from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace, named
@@ -39,7 +39,7 @@ WRITE = (
 @pytest.fixture
 def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
     with installing.alone():
-        guests.install()
+        compute_prerequisites.install()
         guest_image.install_tools()
     running = RunningCloud(tmp_path / "data")
     running.up(guests=True)

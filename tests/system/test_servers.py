@@ -16,8 +16,8 @@ import pytest
 from keystoneauth1.exceptions import ClientException
 from openstack.exceptions import SDKException
 
-from cli import guests
-from cli.demo_server import show_server
+from cli.cloud import compute_prerequisites
+from cli.demo.server import show_server
 from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace, named
@@ -37,7 +37,7 @@ LATER = {"network", "blockd"}  # with the tests that take minutes each
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     """A cloud that runs guests, with what its first start gives it."""
     with installing.alone():
-        guests.install()
+        compute_prerequisites.install()
         guest_image.install_tools()
     running = RunningCloud(tmp_path_factory.mktemp("guests") / "data")
     output = running.up(guests=True)

@@ -15,7 +15,7 @@ from apid.operate.replication import Watch
 from apid.operate.ring_report import disks_of
 from apid.operate.slow_requests import slowest, traced
 from apid.operate.ttl_cache import Recent
-from cli.rebalance import describe
+from cli.cluster.rebalance import describe
 from core.api.route import PUBLIC
 from objectd.wire import DeviceStatus
 from ring.goal import Goal

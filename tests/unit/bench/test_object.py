@@ -8,8 +8,8 @@ from click.testing import CliRunner
 from bench.connection import Failed
 from bench.object import OPERATIONS, SIZES
 from bench.target import target_of_endpoint
-from cli.bench import CHOICES, bench
 from cli.main import main
+from cli.testing.bench import CHOICES, bench
 
 
 @pytest.mark.parametrize(

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from cli.demo import show_guests
-from cli.install import install
-from cli.up import free_port
+from cli.cloud.init_data_dir import install
+from cli.cloud.up import free_port
+from cli.demo.objects import show_guests
 from core.errors import Unavailable
 from core.installation import Installation
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.demo_stack import FACTS, drawing, template
+from cli.demo.stack import FACTS, drawing, template
 from stackd.resources.registry import properties_of
 from stackd.template.definition import Design, Wanted
 

@@ -10,8 +10,8 @@ import pytest
 import yaml
 from click.testing import CliRunner
 
-from cli.env import variables
-from cli.install import install
+from cli.cloud.env import variables
+from cli.cloud.init_data_dir import install
 from cli.main import main
 from core.installation import Installation
 

@@ -11,7 +11,7 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from cli.demo_server import Demo
+from cli.demo.server import Demo
 from cli.main import LazyGroup
 from core.api.client import Client
 from core.errors import Unavailable, describe

@@ -11,8 +11,8 @@ from pathlib import Path
 
 import pytest
 
-from cli import hang
-from cli.supervisor import Daemon, DaemonSpec, thread_states
+from cli.supervisor import hang_detection
+from cli.supervisor.main import Daemon, DaemonSpec, thread_states
 from core.installation import Installation
 from core.runtime.daemon import say_alive
 from core.runtime.parent_death import ALIVE_FD
@@ -21,20 +21,20 @@ from core.runtime.parent_death import ALIVE_FD
 @pytest.mark.parametrize(
     ("silent_s", "threads", "hung"),
     [
-        (hang.HUNG_S, "SS", True),
-        (hang.HUNG_S, "T", True),
-        (hang.HUNG_S - 1, "SS", False),
-        (10 * hang.HUNG_S, "SD", False),
-        (10 * hang.HUNG_S, "t", False),
-        (hang.HUNG_S, "SR", False),
-        (hang.BUSY_HUNG_S, "SR", True),
+        (hang_detection.HUNG_S, "SS", True),
+        (hang_detection.HUNG_S, "T", True),
+        (hang_detection.HUNG_S - 1, "SS", False),
+        (10 * hang_detection.HUNG_S, "SD", False),
+        (10 * hang_detection.HUNG_S, "t", False),
+        (hang_detection.HUNG_S, "SR", False),
+        (hang_detection.BUSY_HUNG_S, "SR", True),
     ],
 )
 def test_waiting_for_a_disk_and_computing_are_no_hanging(
     silent_s: float, threads: str, hung: bool
 ) -> None:
     """A new process would wait for the same disk; and nobody is killed under a debugger."""
-    assert hang.is_hung(silent_s, threads) == hung
+    assert hang_detection.is_hung(silent_s, threads) == hung
 
 
 @contextlib.contextmanager
@@ -82,19 +82,19 @@ def test_a_stopped_process_is_noticed_and_killed(tmp_path: Path) -> None:
 
     async def work(daemon: Daemon) -> None:
         assert await daemon.start()
-        assert daemon.look(hang.LOOK_S)  # that it is ready is news
+        assert daemon.look(hang_detection.LOOK_S)  # that it is ready is news
         for _ in range(100):
             while not daemon._has_spoken:
                 await asyncio.sleep(0.001)
-            assert not daemon.look(hang.HUNG_S)
+            assert not daemon.look(hang_detection.HUNG_S)
         os.kill(daemon.state.pid, signal.SIGSTOP)
         while thread_states(daemon.state.pid) != "T":
             await asyncio.sleep(0.001)
         await asyncio.sleep(0.01)  # what it said last is heard
-        daemon.look(hang.LOOK_S)
-        assert daemon.look(hang.SILENT_S)
+        daemon.look(hang_detection.LOOK_S)
+        assert daemon.look(hang_detection.SILENT_S)
         assert daemon.state.silent
-        daemon.look(hang.HUNG_S)
+        daemon.look(hang_detection.HUNG_S)
         assert await daemon.wait() == -signal.SIGKILL
 
     with program(tmp_path, "speaking", text) as daemon:

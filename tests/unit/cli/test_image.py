@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from rich.console import Console
 
-from cli.image import format_of, located, pair
+from cli.services.image import format_of, located, pair
 from core.errors import Refused, RingstackError
 from imaged.simplestreams import Disk, disks, document, inside, product_files, root_of
 from tests import disk_images as made

@@ -14,15 +14,8 @@ from click.testing import CliRunner
 from msgspec.structs import replace
 
 from apid.services.identity import is_alone
-from cli.install import (
-    REGION,
-    device_paths,
-    install,
-    node_name,
-    policies_for,
-)
-from cli.main import main
-from cli.up import (
+from cli.cloud.init_data_dir import REGION, device_paths, install, node_name, policies_for
+from cli.cloud.up import (
     check_same_devices,
     check_same_settings,
     check_unchanged,
@@ -31,6 +24,7 @@ from cli.up import (
     split,
     wait_until_settled,
 )
+from cli.main import main
 from core.errors import Conflict, Refused
 from core.installation import IDENTITY, Installation, doors_of
 from ring.device import Device

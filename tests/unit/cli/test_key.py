@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cli.install import install
+from cli.cloud.init_data_dir import install
 from cli.main import main
 from core.auth import keyring
 from core.installation import Installation

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.nat import advice
+from cli.cloud.nat import advice
 
 PUBLIC = {"provider:physical_network": "public"}
 CIDR = "172.24.4.0/24"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from cli.install import new_secrets
+from cli.cloud.init_data_dir import new_secrets
 from core.auth.random_secret import secret_word
 
 

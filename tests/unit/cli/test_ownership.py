@@ -17,12 +17,12 @@ import click
 import pytest
 from click.testing import CliRunner
 
-import cli.status  # noqa: F401 - while this checkout can be read
-from cli import guests
+import cli.cloud.status  # noqa: F401 - while this checkout can be read
+from cli.cloud import compute_prerequisites
+from cli.cloud.up import own_command
 from cli.main import OfRoot, main
 from cli.options import data_option
 from cli.ownership import check_ours, hand_over
-from cli.up import own_command
 from core.errors import Refused
 from core.installation import IDENTITY, Installation
 from core.real import check_writable, make_directory, write_durably
@@ -201,9 +201,9 @@ def test_what_root_installs_in_somebodys_clone_is_theirs(tmp_path: Path, stamp: 
 def test_advice_names_a_command_that_sudo_finds() -> None:
     """Its path has no `ringstack` before `make install`."""
     with somebody():
-        advice = guests.missing()
+        advice = compute_prerequisites.missing()
     program = shlex.split(advice.split("`sudo ")[1].rstrip("`"))[0]
-    assert shutil.which(program, path=str(guests.INSTALLED.parent))
+    assert shutil.which(program, path=str(compute_prerequisites.INSTALLED.parent))
 
 
 @pytest.mark.parametrize("whose", ["pid", "directory", "parent", "link"])

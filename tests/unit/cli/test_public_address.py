@@ -10,12 +10,12 @@ import click
 import pytest
 from click.testing import CliRunner
 
-from cli import own_certificate
-from cli.env import near_variables, variables
-from cli.install import install
+from cli.cloud import self_signed
+from cli.cloud.env import near_variables, variables
+from cli.cloud.init_data_dir import install
+from cli.cloud.public_address import keep_own_certificate, public_options, settings_of
+from cli.cloud.up import move
 from cli.main import main
-from cli.public_address import keep_own_certificate, public_options, settings_of
-from cli.up import move
 from core.errors import Refused
 from core.http.server_certificate import tls_context
 from core.installation import Installation, doors_of
@@ -94,7 +94,7 @@ def test_a_link_to_a_certificate_is_followed_anew_each_time(tmp_path: Path) -> N
     """Tools that renew certificates let it lead elsewhere."""
     names = ["--certificate", "--certificate-key"]
     made = [tmp_path / f"{name}-1" for name in names]
-    own_certificate.make(*made, ["a"], dt.datetime.now(dt.UTC))
+    self_signed.make(*made, ["a"], dt.datetime.now(dt.UTC))
     for name in names:
         (tmp_path / name).symlink_to(f"{name}-1")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import dataclasses
 
 from apid.operate.cluster_state import Live, bytes_of_moves, health
-from cli.rebalance import show_health
+from cli.cluster.rebalance import show_health
 from objectd.wire import PiecesRow
 from ring.build import build, build_all
 from store.rebalance.measure import measure

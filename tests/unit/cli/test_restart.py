@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cli.restart import DELAYS_S, STABLE_S, after_exit
+from cli.supervisor.backoff import DELAYS_S, STABLE_S, after_exit
 
 
 def test_the_first_crash_is_answered_at_once_and_later_ones_wait_longer() -> None:

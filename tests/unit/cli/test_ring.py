@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from click.testing import CliRunner, Result
 
+from cli.cluster.ring import parse_policy
 from cli.main import main
-from cli.ring import parse_policy
 from core.errors import Refused
 from core.installation import IDENTITY
 from ring.build import next_epoch

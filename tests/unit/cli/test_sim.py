@@ -7,7 +7,7 @@ import signal
 
 import pytest
 
-from cli.sim import outcomes, replay_command
+from cli.testing.sim import outcomes, replay_command
 
 
 def test_a_replay_leaves_out_the_same_rules() -> None:

@@ -18,10 +18,10 @@ import pytest
 from click.testing import CliRunner
 
 from apid.operate.processes import helpers_of, processes, pss_bytes
-from cli.install import install
+from cli.cloud.init_data_dir import install
+from cli.cloud.up import last_words
 from cli.main import main
-from cli.supervisor import DaemonSpec, Supervisor
-from cli.up import last_words
+from cli.supervisor.main import DaemonSpec, Supervisor
 from computed.fakehost import check_rights
 from core.errors import Refused
 from core.installation import Installation

@@ -14,8 +14,8 @@ import pytest
 from click.testing import CliRunner
 
 from apid.operate import ring_change
+from cli.cloud.up import CONNECTIONS, change, check_unchanged, free_port, move, start
 from cli.main import main
-from cli.up import CONNECTIONS, change, check_unchanged, free_port, move, start
 from core.auth import keyring
 from core.errors import Conflict, Refused, Unavailable
 from core.installation import IDENTITY, Installation

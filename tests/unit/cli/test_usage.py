@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from cli.usage import month_of, row_of, write
+from cli.services.usage import month_of, row_of, write
 from core.errors import Refused
 from meterd.accounting.focus import focus_row
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cli.install import install
+from cli.cloud.init_data_dir import install
 from cli.main import main
-from cli.volume import (
+from cli.services.volume import (
     Attached,
     alive,
     client_of,

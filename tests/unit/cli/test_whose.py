@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from cli import whose
-from cli.autostart import install_all, unit_text, warnings
+from cli import locate_data_dir
+from cli.cloud.systemd import install_all, unit_text, warnings
 from cli.main import main
 from core.errors import Conflict, Refused
 from tests.running_cloud import RunningCloud
@@ -21,7 +21,7 @@ from tests.running_cloud import RunningCloud
 def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     """An empty home directory, on a machine without a cloud."""
     monkeypatch.setenv("HOME", str(tmp_path / "me"))
-    monkeypatch.setattr(whose, "MACHINE_NOTE", tmp_path / "machine")
+    monkeypatch.setattr(locate_data_dir, "MACHINE_NOTE", tmp_path / "machine")
     for name in ("XDG_CONFIG_HOME", "RINGSTACK_DATA", "SUDO_USER"):
         monkeypatch.delenv(name, raising=False)
     return tmp_path / "me"
@@ -37,12 +37,12 @@ def test_the_home_cloud_takes_precedence_over_the_installed_cloud(
     home: Path, tmp_path: Path
 ) -> None:
     home_data = home / ".local/share/ringstack"
-    assert whose.default_data() == home_data
+    assert locate_data_dir.default_data() == home_data
     installed = cloud(tmp_path / os.fsdecode(b"gro\xdf"))
-    whose.MACHINE_NOTE.write_bytes(os.fsencode(f"{installed}\n"))
-    assert whose.default_data() == installed
+    locate_data_dir.MACHINE_NOTE.write_bytes(os.fsencode(f"{installed}\n"))
+    assert locate_data_dir.default_data() == installed
     cloud(home_data)
-    assert whose.default_data() == home_data
+    assert locate_data_dir.default_data() == home_data
 
 
 def test_the_shell_and_sudo_say_whose_cloud_it_is(
@@ -54,12 +54,12 @@ def test_the_shell_and_sudo_say_whose_cloud_it_is(
     monkeypatch.setattr(os, "geteuid", lambda: 0)
     account = pwd.struct_passwd(("ann", "x", 7, 7, "", str(tmp_path / "ann"), "/bin/sh"))
     monkeypatch.setattr(pwd, "getpwnam", lambda _: account)
-    assert whose.default_data() == callers
+    assert locate_data_dir.default_data() == callers
     own = cloud(home / ".local/share/ringstack")
-    assert whose.default_data() == own
+    assert locate_data_dir.default_data() == own
     shutil.rmtree(own)
     cloud(callers)
-    assert whose.default_data() == callers
+    assert locate_data_dir.default_data() == callers
     monkeypatch.setenv("RINGSTACK_DATA", str(tmp_path / "other"))
     result = CliRunner().invoke(main, ["env"])
     assert str(tmp_path / "other") in result.output
@@ -69,13 +69,13 @@ def test_the_shell_and_sudo_say_whose_cloud_it_is(
 @pytest.mark.slow
 def test_starting_another_cloud_does_not_change_the_default(home: Path, tmp_path: Path) -> None:
     installed = cloud(tmp_path / "installed")
-    whose.MACHINE_NOTE.write_text(f"{installed}\n")
+    locate_data_dir.MACHINE_NOTE.write_text(f"{installed}\n")
     scratch = RunningCloud(tmp_path / "scratch")
     try:
         output = scratch.up("--devices", "1")
     finally:
         scratch.end()
-    assert whose.default_data() == installed
+    assert locate_data_dir.default_data() == installed
     assert not home.exists()
     assert f"down --data {scratch.data}" in output
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from click.testing import CliRunner
 
-from cli.why import why
+from cli.cluster.why import why
 
 
 def test_a_refused_request_tells_operators_why(tmp_path: Path) -> None:

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from cli.supervisor import lock
+from cli.supervisor.main import lock
 from core import reserved_space
 from core.installation import Installation
 from core.limits import MIB

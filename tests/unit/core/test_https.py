@@ -11,7 +11,7 @@ import ssl
 
 import pytest
 
-from cli import own_certificate
+from cli.cloud import self_signed
 from cli.listener import listener_at
 from core.errors import Refused
 from core.http.forwarded import TrustedProxies
@@ -27,7 +27,7 @@ STRANGER = "127.0.0.2"  # comes to 127.0.0.1 from another address
 
 def make(directory, *names, now=NOW):
     files = directory / "own.crt", directory / "own.key"
-    own_certificate.make(*files, names, now)
+    self_signed.make(*files, names, now)
     return files
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cli.install import install, new_secrets
+from cli.cloud.init_data_dir import install, new_secrets
 from core.errors import Corrupt, NotFound
 from core.installation import CONFIG, SECRETS, Installation
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import msgspec
 
-from cli.install import install
-from cli.node import store_welcome
+from cli.cloud.init_data_dir import install
+from cli.cluster.node import store_welcome
 from core.data_format import DATA_FORMAT
 from core.installation import Config, Installation
 from core.rpc.membership import Member

@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from cli.install import install
+from cli.cloud.init_data_dir import install
 from core.errors import Conflict, Corrupt
 from core.installation import Installation
 from core.real import RealDisk, RealEnv

@@ -1,0 +1,1 @@
+"""Commands that create, start, stop and inspect the cloud on this machine."""

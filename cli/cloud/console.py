@@ -1,0 +1,30 @@
+"""`ringstack console`: a link that logs its reader in to the console, once."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+import click
+
+from cli.api_client import OpenStack
+from cli.options import credentials_option
+from core.installation import Installation
+
+
+@click.command()
+@credentials_option
+def console(data: Path) -> None:
+    """Print a link that opens the console as its administrator, once, within ten minutes."""
+    click.echo(link_to_console(Installation(data)))
+
+
+def link_to_console(installation: Installation) -> str:
+    """Such a link. Raises Unavailable, Refused."""
+
+    async def ask() -> str:
+        api = OpenStack(installation)
+        await api.log_in()
+        return str((await api.call("POST", "/console/ticket"))["url"])
+
+    return asyncio.run(ask())

@@ -1,0 +1,104 @@
+"""`ringstack doctor`: is this machine fit, and is the cloud on it well?"""
+
+from __future__ import annotations
+
+import asyncio
+import importlib
+import resource
+import shutil
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import click
+
+from apid.operate.health_checks import ANSWER_S, Finding, of_cloud, serves
+from apid.operate.processes import processes
+from cli.cloud import compute_prerequisites
+from cli.options import data_option
+from core.auth.keyring import Keyring
+from core.auth.service_token import ServiceIdentity
+from core.env import Env
+from core.errors import RingstackError
+from core.installation import Installation
+from core.real import RealEnv
+from core.rpc.service_client import ServiceLink
+from networkd.agent import prerequisites
+
+OPEN_FILES_MIN = 4096
+FREE_BYTES_MIN = 1 << 30
+
+
+@click.command()
+@data_option
+def doctor(data: Path) -> None:
+    """Check this machine and the running cloud."""
+    findings = [*machine(data), *cloud(Installation(data))]
+    for finding in findings:
+        mark = "note" if finding.note else "ok  " if finding.good else "BAD "
+        click.echo(f"{mark} {finding.name}: {finding.text}")
+    sys.exit(not all(finding.good for finding in findings))
+
+
+def machine(data: Path) -> Iterator[Finding]:
+    """What the machine must have."""
+    version = ".".join(map(str, sys.version_info[:3]))
+    yield Finding("Python", sys.version_info >= (3, 11), version)
+    for name in ("uvloop", "httptools", "lmdb", "xxhash", "pyeclib.ec_iface", "zfec", "lxml.etree"):
+        try:
+            importlib.import_module(name)
+        except ImportError as error:
+            yield Finding("library", False, f"{name} cannot be loaded ({error}): `make setup`")
+    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)  # which daemons take all of
+    advice = "" if most >= OPEN_FILES_MIN else "; raise it with `ulimit -Hn`, as root"
+    yield Finding("open files", most >= OPEN_FILES_MIN, f"{most} allowed{advice}")
+    existing = next(path for path in (data, *data.parents) if path.exists())
+    free = shutil.disk_usage(existing).free
+    yield Finding("disk", free >= FREE_BYTES_MIN, f"{free / 1e9:.1f} GB free at {existing}")
+
+
+def cloud(installation: Installation) -> Iterator[Finding]:
+    """What the cloud must do."""
+    if not installation.exists:
+        yield Finding("cloud", True, "none here yet; `ringstack up` makes one")
+        return
+    rows = processes(installation)
+    if not rows:
+        yield Finding("cloud", False, "not running; `ringstack up` starts it")
+        return
+    env = RealEnv()
+    yield from asyncio.run(of_cloud(env, installation, rows, lambda: agents_of(env, installation)))
+    has_guests = (
+        compute_prerequisites.COMPUTE not in installation.config().without
+        and not prerequisites.missing()
+    )
+    if has_guests and serves(rows, "apid"):
+        yield from way_out(installation)
+
+
+async def agents_of(env: Env, installation: Installation) -> list[dict[str, Any]]:
+    """What the hosts of networks have reported. Raises Unavailable."""
+    keyring = Keyring(installation.keys)
+    keyring.load()
+    headers = {"X-Auth-Token": ServiceIdentity(env, keyring).token()}
+    api = ServiceLink.to_api(env, installation)
+    try:
+        reply = await api.call("GET", "/network/v2.0/agents", headers=headers, timeout_s=ANSWER_S)
+    finally:
+        api.close()
+    found: list[dict[str, Any]] = reply.json()["agents"] if reply.status == 200 else []
+    return found
+
+
+def way_out(installation: Installation) -> Iterator[Finding]:
+    """Whether guests reach the world."""
+    from cli.cloud.nat import missing_way_out
+    from cli.cloud.up import own_command
+
+    try:
+        text = asyncio.run(missing_way_out(installation, own_command(installation)("nat on")))
+    except RingstackError as error:
+        yield Finding("way out", False, error.message)
+        return
+    yield Finding("way out", True, text or "guests have one", note=bool(text))

@@ -1,0 +1,77 @@
+"""`ringstack down`: stop the cloud cleanly."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import time
+from pathlib import Path
+
+import click
+
+from apid.operate.processes import helpers_of
+from cli.cloud import compute_prerequisites
+from cli.options import data_option
+from core.errors import Unavailable
+from core.installation import Installation
+from core.runtime.netns import host_namespace, named
+
+STOP_TIMEOUT_S = 150.0
+TELL_S = 3.0
+
+
+@click.command()
+@data_option
+def down(data: Path) -> None:
+    """Stop the cloud. Its servers are asked to shut down, and start again with it."""
+    installation = Installation(data)
+    pid = installation.supervisor_pid()
+    if pid is not None:
+        stop(installation, pid)
+    left = is_left(installation)
+    if left:
+        end_what_is_left(installation)
+    click.echo("not running" if pid is None and not left else "stopped")
+
+
+def is_left(installation: Installation) -> bool:
+    """Guests or networks are on the machine, and no supervisor: they outlive one that is killed."""
+    if not installation.exists or installation.supervisor_pid() is not None:
+        return False
+    return bool(helpers_of(installation) or named(host_namespace(installation)))
+
+
+def end_what_is_left(installation: Installation) -> None:
+    """Do what the supervisor would have done last. Raises Conflict, Unavailable."""
+    from cli.cloud.up import wait_for_leftovers
+    from cli.supervisor.main import clean_up_after
+
+    click.echo("servers and networks are still there; servers have a minute to shut down")
+    wait_for_leftovers(installation)
+    asyncio.run(clean_up_after(installation))
+    if is_left(installation):
+        text = "some of them could not be ended; see `ringstack logs compute` and `ringstack logs network`"
+        raise Unavailable("StillRunning", text)
+
+
+def stop(installation: Installation, pid: int) -> None:
+    """Tell the supervisor to end, and wait until it has. Raises Unavailable."""
+    with contextlib.suppress(ProcessLookupError):  # it was on its way out
+        os.kill(pid, signal.SIGCONT)  # one that stands still hears nothing
+        os.kill(pid, signal.SIGTERM)
+    begun = time.monotonic()
+    told = (
+        compute_prerequisites.COMPUTE in installation.config().without
+    )  # there is nothing to tell
+    while installation.process_runs(pid, "cli.supervisor"):  # until the disk may be unmounted
+        passed_s = time.monotonic() - begun
+        if passed_s > TELL_S and not told:
+            click.echo("still stopping; servers have a minute to shut down")
+            told = True
+        if passed_s > STOP_TIMEOUT_S:
+            raise Unavailable(
+                "StillRunning", f"process {pid} has not stopped; see `ringstack logs`"
+            )
+        time.sleep(0.05)

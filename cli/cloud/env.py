@@ -1,0 +1,131 @@
+"""`ringstack env`: the root credentials of this cloud, in the form each tool reads."""
+
+from __future__ import annotations
+
+import json
+import shlex
+from pathlib import Path
+
+import click
+
+from cli.cloud.public_address import uses_own_certificate
+from cli.credentials import credentials_of
+from cli.locate_data_dir import VARIABLE
+from cli.options import credentials_option
+from core.installation import Installation, Secrets, identity_url, near_url, object_url
+
+
+def variables(installation: Installation, secrets: Secrets) -> dict[str, str]:
+    """Environment variables of the OpenStack, S3 and Swift clients."""
+    config = installation.config()
+    values = _variables(installation, secrets, object_url(config), identity_url(config))
+    if uses_own_certificate(installation, config):
+        if not config.public_url:
+            values["OS_CACERT"] = config.certificate
+        if not config.public_object_url:
+            values["AWS_CA_BUNDLE"] = config.certificate
+    return values
+
+
+def near_variables(installation: Installation) -> dict[str, str]:
+    """The same for programs of our own on this machine: they need neither HTTPS nor what stands in front, nor a password that counts.
+
+    With `OS_AUTH_TOKEN` and `OS_STORAGE_URL` if the one that is known does not. Not for a running event loop.
+    """
+    config, (secrets, token, trouble) = installation.config(), credentials_of(installation)
+    identity = config.identity or f"{near_url(config, config.api_port)}/identity"
+    url = near_url(config, config.object_port)
+    values = _variables(installation, secrets, url, identity)
+    if trouble and token:
+        values |= {"OS_AUTH_TOKEN": token, "OS_STORAGE_URL": f"{url}/v1/{secrets.account}"}
+    return values
+
+
+def _variables(
+    installation: Installation, secrets: Secrets, url: str, identity: str
+) -> dict[str, str]:
+    config = installation.config()
+    project, _, user = secrets.user.partition(":")
+    return {
+        "OS_AUTH_URL": f"{identity}/v3",
+        "OS_IDENTITY_API_VERSION": "3",
+        "OS_USERNAME": user,
+        "OS_PASSWORD": secrets.key,
+        "OS_PROJECT_NAME": project,
+        "OS_USER_DOMAIN_ID": "default",
+        "OS_PROJECT_DOMAIN_ID": "default",
+        "OS_REGION_NAME": config.region,
+        "AWS_ACCESS_KEY_ID": secrets.access_key,
+        "AWS_SECRET_ACCESS_KEY": secrets.secret_key,
+        "AWS_REGION": config.region,  # all but Python's older clients look here, and here first
+        "AWS_DEFAULT_REGION": config.region,
+        "AWS_ENDPOINT_URL": url,
+        "AWS_ENDPOINT_URL_CLOUDFORMATION": f"{identity.removesuffix('/identity')}/cloudformation",
+        "ST_AUTH": f"{url}/auth/v1.0",
+        "ST_USER": secrets.user,
+        "ST_KEY": secrets.key,
+        "ST_AUTH_VERSION": "1.0",
+        VARIABLE: str(installation.data),
+    }
+
+
+def clouds_yaml(values: dict[str, str], demo_password: str) -> str:
+    """Clouds for openstacksdk: `ringstack` (the admin), `ringstack-system` and `ringstack-demo`."""
+    authority = f"    cacert: {values['OS_CACERT']}\n" if "OS_CACERT" in values else ""
+    return "clouds:\n" + "".join(
+        f"  {name}:\n"
+        "    auth:\n"
+        f"      auth_url: {values['OS_AUTH_URL']}\n"
+        f"      username: {json.dumps(user)}\n"
+        f"      password: {json.dumps(password)}\n"
+        f"      user_domain_id: {values['OS_USER_DOMAIN_ID']}\n"
+        f"{scope}"
+        f"{authority}"
+        f"    region_name: {values['OS_REGION_NAME']}\n"
+        "    identity_api_version: 3\n"
+        for name, user, password, scope in (
+            (
+                "ringstack",
+                values["OS_USERNAME"],
+                values["OS_PASSWORD"],
+                scope_of_project(values["OS_PROJECT_NAME"]),
+            ),
+            (
+                "ringstack-system",
+                values["OS_USERNAME"],
+                values["OS_PASSWORD"],
+                "      system_scope: all\n",
+            ),
+            ("ringstack-demo", "demo", demo_password, scope_of_project("demo")),
+        )
+    )
+
+
+def scope_of_project(name: str) -> str:
+    """Lines that scope a cloud to a project of the default domain."""
+    return f"      project_name: {json.dumps(name)}\n      project_domain_id: default\n"
+
+
+@click.command()
+@credentials_option
+@click.option(
+    "--format",
+    "form",
+    type=click.Choice(["sh", "clouds.yaml", "json"]),
+    default="sh",
+    show_default=True,
+)
+def env(data: Path, *, form: str) -> None:
+    """Credentials of this cloud for the usual tools."""
+    installation = Installation(data)
+    secrets, _, trouble = credentials_of(installation)
+    values = variables(installation, secrets)
+    if trouble:
+        click.echo(f"ringstack: {trouble}", err=True)
+    if form == "json":
+        click.echo(json.dumps(values, indent=2))
+    elif form == "clouds.yaml":
+        click.echo(clouds_yaml(values, secrets.demo_key or secrets.key), nl=False)
+    else:
+        for name, value in values.items():
+            click.echo(f"export {name}={shlex.quote(value)}")

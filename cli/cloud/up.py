@@ -1,0 +1,516 @@
+"""`ringstack up`: make the cloud if there is none, start it, say where it is."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import select
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Any
+
+import click
+import msgspec
+
+from apid.operate.processes import processes
+from apid.operate.shared_disks import shared_disk_warning
+from cli.cloud import compute_prerequisites
+from cli.cloud.init_data_dir import REGION, default_proxy_count, device_paths, install
+from cli.cloud.public_address import keep_own_certificate, public_options
+from cli.cluster.readdress import (
+    check_addresses,
+    check_cluster_listen,
+    follow_address,
+    open_to_others,
+)
+from cli.listener import listener_at
+from cli.locate_data_dir import default_data
+from cli.options import data_option, without_option
+from core.auth import keyring
+from core.errors import Conflict, Refused, RingstackError, Unavailable
+from core.installation import RENAMING, Config, Installation, doors_of, identity_url, object_url
+from core.real import RealEnv, make_directory
+from core.reserved_space import LEFT_BYTES
+from core.rpc.mtls import AUTHORITY_KEY, ROSTER
+from core.runtime.daemon_state import STOPPED, DaemonState
+from ring.store import RingStore, local_devices
+
+START_TIMEOUT_S = 90.0
+PATIENT_S = 15.0  # for which nobody wonders what `up` does
+LEFTOVER_S = 30.0
+SETTLED_S = 180.0  # guests have a minute to power themselves off
+SETTLED = {  # option: setting
+    "database": "database",
+    "region": "region",
+    "objectd_count": "objectd_count",
+    "without": "without",
+}
+PLACE = ("listen", "object_port", "api_port")  # where clients reach the cloud
+DATABASE = "postgresql+asyncpg://"
+
+
+@click.command()
+@data_option
+@click.option("--devices", multiple=True, metavar="N|PATH", help="How many, or each directory.")
+@click.option("--detach", is_flag=True, help="Return once the cloud serves.")
+@click.option("--listen", default="127.0.0.1", show_default=True, metavar="ADDR")
+@click.option("--object-port", type=click.IntRange(0, 65535), default=8080, show_default=True)
+@click.option("--api-port", type=click.IntRange(0, 65535), default=5000, show_default=True)
+@click.option(
+    "--database", default="", metavar="URL", help="postgresql+asyncpg://… [default: SQLite]"
+)
+@click.option("--cluster-listen", metavar="HOST:PORT", help="Where other nodes reach this one.")
+@click.option("--plain-links", is_flag=True, help="No TLS between the storage of nodes.")
+@click.option("--name", help="This node's name. [default: the host's]")
+@click.option("--zone", type=click.IntRange(0, 65535), default=1, show_default=True)
+@click.option("--region", default=REGION, show_default=True, help="Its name for clients.")
+@without_option
+@click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one for each device]")
+@click.option(
+    "--proxies",
+    type=click.IntRange(1, 64),
+    default=None,
+    help="Proxy processes [default: one for each two cores]",
+)
+@public_options
+def up(
+    data: Path,
+    devices: tuple[str, ...],
+    *,
+    detach: bool,
+    listen: str,
+    object_port: int,
+    api_port: int,
+    database: str,
+    cluster_listen: str | None,
+    plain_links: bool,
+    name: str | None,
+    zone: int,
+    region: str,
+    objectd_count: int | None,
+    proxies: int | None,
+    without: tuple[str, ...],
+    public: Mapping[str, Any],
+) -> None:
+    """Start a cloud on this machine (made at the first start)."""
+    began = time.monotonic()
+    installation = Installation(data)
+    if database and not database.startswith(DATABASE):
+        raise Refused("BadDatabase", f"--database is {DATABASE}USER:PASSWORD@HOST/NAME")
+    wait_until_settled(installation)
+    if installation.supervisor_pid() is not None:
+        if devices:
+            check_same_devices(installation, split(devices))
+        check_unchanged(installation, named_options(), public)
+        click.echo(panel(installation, "already running"))
+        return
+    wait_for_leftovers(installation)
+    if not installation.exists:
+        object_port, api_port = object_port or free_port(listen), api_port or free_port(listen)
+        check_ports_free(listen, object_port, api_port)
+        if cluster_listen:
+            check_cluster_listen(cluster_listen)
+        install(
+            installation,
+            devices=split(devices),
+            listen=listen,
+            object_port=object_port,
+            api_port=api_port,
+            proxy_count=proxies or default_proxy_count(),
+            database=database,
+            node=name,
+            zone=zone,
+            cluster_listen=cluster_listen,
+            plain_links=plain_links,
+            objectd_count=objectd_count,
+            without=without,
+            region=region,
+        )
+    else:
+        if devices:
+            check_same_devices(installation, split(devices))
+        named = named_options()
+        check_same_settings(installation.config(), named)
+        place = {name: named[name] for name in (*PLACE, "database") if named.get(name)}
+        place |= {"proxy_count": proxies} if proxies else {}
+        place |= ({"node": name} if name else {}) | ({"zone": zone} if "zone" in named else {})
+        change(installation, {**place, **public}, cluster_listen, plain_links=plain_links)
+    move(installation, public)
+    keep_own_certificate(installation)
+    config = installation.config()
+    check_addresses(config)
+    check_storage_classes(installation)
+    check_ports_free(config.listen, config.object_port, config.api_port)
+    supervisor = start(installation, detach=detach)
+    welcome(installation, began)
+    if not detach:
+        sys.exit(stay(supervisor))
+
+
+def check_storage_classes(installation: Installation) -> None:
+    """S3's storage classes are mapped to policies that there are. Raises Refused."""
+    from proxy.s3.storage_class import checked
+
+    classes, epoch = installation.config().storage_classes, RingStore(installation.ring).current()
+    if classes and epoch is not None:
+        checked(classes, epoch.policies)
+
+
+def wait_until_settled(installation: Installation) -> None:
+    """Another command is about to start or stop this cloud: what comes of it counts. Raises Conflict."""
+    deadline = time.monotonic() + SETTLED_S
+    while not installation.settled():
+        if time.monotonic() > deadline:
+            pid = installation.supervisor_pid()
+            raise Conflict(
+                "Unsettled", f"process {pid} neither starts nor stops this cloud; see its log"
+            )
+        time.sleep(0.05)
+
+
+def wait_for_leftovers(installation: Installation) -> None:
+    """Daemons of a supervisor that was killed are on their way out: let them finish."""
+    try:
+        states = msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
+    except (FileNotFoundError, msgspec.MsgspecError):
+        return
+    deadline = time.monotonic() + LEFTOVER_S
+    for state in states:
+        while installation.process_runs(state.pid, state.module):
+            if time.monotonic() > deadline:
+                raise Conflict(
+                    "Leftover", f"process {state.pid} of an earlier start does not end: kill it"
+                )
+            time.sleep(0.05)
+
+
+def change(
+    installation: Installation,
+    place: Mapping[str, Any],
+    cluster_listen: str | None,
+    *,
+    plain_links: bool,
+) -> None:
+    """Take the options of a later start: all of them, or none when one is refused. Raises Conflict, Refused, Unavailable."""
+    follow_address(installation)
+    if (installation.data / RENAMING).exists():
+        from cli.cluster.rename import follow_name
+
+        follow_name(installation, place.get("database", ""))
+    config, wanted = installation.config(), moved(installation, place)
+    is_renamed = (wanted.node, wanted.zone) != (config.node, config.zone)
+    if is_renamed:
+        from cli.cluster.rename import check_rename, rename
+
+        check_rename(installation, wanted)
+    if plain_links and not (cluster_listen := cluster_listen or wanted.cluster_listen):
+        raise Refused("NoCluster", "--plain-links is for links between nodes: see --cluster-listen")
+    if cluster_listen and cluster_listen != wanted.cluster_listen:
+        check_cluster_listen(cluster_listen)
+    opened = msgspec.structs.replace(wanted, cluster_listen=cluster_listen or wanted.cluster_listen)
+    check_addresses(opened)
+    check_ports_free(wanted.listen, wanted.object_port, wanted.api_port)
+    if cluster_listen:
+        open_to_others(installation, cluster_listen, plain_links=plain_links)
+    if is_renamed:
+        rename(installation, wanted)
+    move(installation, place)
+
+
+def move(installation: Installation, place: Mapping[str, Any]) -> None:
+    """Have clients reach this machine in another way from now on: `place` has settings by name. Raises Conflict."""
+    wanted = moved(installation, place)
+    if wanted != installation.config():
+        installation.write_config(wanted)
+
+
+def moved(installation: Installation, place: Mapping[str, Any]) -> Config:
+    """The settings after such a move. Raises Conflict when other nodes know the old address."""
+    from noded.primary import roster_of
+
+    config = installation.config()
+    wanted = msgspec.structs.replace(config, **place)
+    if wanted == config:
+        return config
+    is_known = config.cluster_listen and not config.identity
+    differs = any(getattr(wanted, name) != getattr(config, name) for name in PLACE)
+    if differs and is_known and len(roster_of(installation).members) > 1:
+        raise Conflict("NotAlone", "other nodes know this one by its address: it cannot change")
+    former = sorted({*config.former, *doors_of(config)})
+    return msgspec.structs.replace(wanted, former=tuple(former))
+
+
+def check_unchanged(
+    installation: Installation, named: Mapping[str, object], public: Mapping[str, object]
+) -> None:
+    """A cloud that runs takes no options that change it. Raises Conflict."""
+    config = installation.config()
+    if any(getattr(config, name) != value for name, value in public.items()):
+        raise Conflict(
+            "Running", "stop the cloud first (`ringstack down`): this changes how clients reach it"
+        )
+    check_same_settings(config, named)
+    settings = {name: name for name in (*PLACE, "cluster_listen", "plain_links", "database")} | {
+        "proxies": "proxy_count",
+        "name": "node",
+        "zone": "zone",
+    }
+    for option, setting in settings.items():
+        is_given = named.get(option) or (option == "zone" and option in named)  # port 0 is any
+        if is_given and named[option] != getattr(config, setting):
+            shown = option.replace("_", "-")
+            raise Conflict("Running", f"stop the cloud first (`ringstack down`): --{shown} changes")
+
+
+def welcome(installation: Installation, began: float) -> None:
+    """Say where the cloud is once all of it serves, and how long that has taken since `began`."""
+    if blocked := [row for row in processes(installation) if row.get("waiting_for")]:
+        click.echo(panel(installation, "partly running: storage has started, the APIs have not"))
+        for row in blocked:
+            click.echo(f"  warning      {row['name']} is waiting for {row['waiting_for']}")
+        click.echo("               The APIs return 503, and start when the database responds.")
+        warn_of_devices(installation)
+        return
+    told = make_servers_possible(installation)
+    click.echo(panel(installation, f"ready in {time.monotonic() - began:.1f} s"))
+    warn_of_devices(installation)
+    for name, text in told.items():
+        click.echo(f"  {name:<12} {text}")
+
+
+def warn_of_devices(installation: Installation) -> None:
+    """Say which devices are not served, if any."""
+    states = msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
+    refused = sum(state.refused for state in states)
+    late = [one.name for one in states if one.name.startswith("objectd-") and not one.ready]
+    why = f"see `{own_command(installation)('doctor')}`"
+    if refused:
+        click.echo(f"  warning      {refused} devices are not served: {why}")
+    if late:
+        click.echo(f"  warning      {', '.join(late)} still recovers its log: {why}")
+    if warning := shared_disk_warning(installation):
+        click.echo(f"  warning      {warning}")
+
+
+def make_servers_possible(installation: Installation) -> dict[str, str]:
+    """Have what servers begin with made once, and wait until one could be made; what there is to say of them, by its subject."""
+    config = installation.config()
+    if compute_prerequisites.COMPUTE in config.without:
+        return {"servers": "not on this machine"} if config.identity else {}
+    if missing := compute_prerequisites.missing(installation.data):
+        return {"servers": f"not on this machine: {missing}"}
+    from cli.cloud.default_resources import is_seeded, seed_quietly, wait_for_host
+
+    click.echo("Objects are served; servers will be possible in some seconds.")
+    told = {}
+    try:
+        if not config.identity and not asyncio.run(is_seeded(installation)):
+            told["servers"] = seed_quietly(installation)
+        wait_for_host(installation)
+        from cli.cloud.nat import missing_way_out
+
+        command = own_command(installation)("nat on")
+        if missing := asyncio.run(missing_way_out(installation, command)):
+            told["way out"] = missing
+    except Conflict as error:
+        return {"servers": f"none: {error.message}"}
+    except RingstackError as error:
+        why = own_command(installation)("logs compute")
+        return {"servers": f"not yet: {error.message}; why: {why}"}
+    return told
+
+
+def split(devices: tuple[str, ...]) -> tuple[str, ...]:
+    """`--devices a,b --devices c` as one list."""
+    return tuple(part for value in devices for part in value.split(",") if part)
+
+
+CONNECTIONS = Path("/proc/sys/net/ipv4/ip_local_port_range")
+PORTS_MIN, PORTS_MAX = 10_000, 32_768
+_given_ports: set[int] = set()
+
+
+def free_port(listen: str) -> int:
+    """A port that nobody uses now, another one at each call.
+
+    It is below those that the kernel gives to connections: one of these would take it while the cloud is down.
+    """
+    end = int(CONNECTIONS.read_text().split()[0]) if CONNECTIONS.exists() else PORTS_MAX
+    count = (end if end > 2 * PORTS_MIN else PORTS_MAX) - PORTS_MIN
+    while True:
+        port = PORTS_MIN + int.from_bytes(RealEnv().random_bytes(4), "big") % count
+        try:
+            listener_at(listen, port).close()
+        except OSError as error:
+            if error.errno != errno.EADDRINUSE:
+                raise
+            continue
+        if port not in _given_ports:
+            _given_ports.add(port)
+            return port
+
+
+def check_same_devices(installation: Installation, devices: tuple[str, ...]) -> None:
+    """Refuse `--devices` that differ from what the cloud was made with."""
+    there = {installation.device_path(device.path) for device in local_devices(installation)}
+    if set(device_paths(installation, devices)) != there:
+        raise Conflict(
+            "OtherDevices",
+            f"the cloud in {installation.data} has other devices; change them with `ringstack ring`",
+        )
+
+
+def named_options() -> dict[str, object]:
+    """The options that this command was called with, without those that stand at their defaults."""
+    context = click.get_current_context()
+    line = click.core.ParameterSource.COMMANDLINE
+    given = context.params.items()
+    return {name: value for name, value in given if context.get_parameter_source(name) is line}
+
+
+def check_same_settings(config: Config, named: Mapping[str, object]) -> None:
+    """Refuse what would have to be decided when the cloud is made, and was decided otherwise. Port 0 is any."""
+    for option, setting in SETTLED.items():
+        wanted, made = named.get(option), getattr(config, setting)
+        if option not in named or wanted == made or (option.endswith("_port") and wanted == 0):
+            continue
+        if option == "database" and wanted and made:
+            continue  # the same one, with another password or on another machine
+        shown = ", ".join(made) if isinstance(made, tuple) else made
+        raise Conflict(
+            "Settled",
+            f"--{option.replace('_', '-')} is settled when a cloud is made, here as "
+            f"{shown or 'none'!r}: leave it out, or make another cloud with --data",
+        )
+
+
+def check_ports_free(listen: str, object_port: int, api_port: int) -> None:
+    """Refuse ports that another program has, before anything is changed or started. Raises Conflict."""
+    if object_port == api_port != 0:
+        raise Conflict("PortTaken", f"--object-port and --api-port are both {api_port}")
+    for option, port in (("--object-port", object_port), ("--api-port", api_port)):
+        try:
+            listener_at(listen, port).close()
+        except OSError as error:
+            why = os.strerror(error.errno) if error.errno else str(error)
+            raise Conflict(
+                "PortTaken",
+                f"cannot listen on {listen}:{port} ({why}): stop what uses it, or choose another with {option}",
+            ) from None
+
+
+def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes]:
+    """Start the supervisor and wait until everything serves. Raises Unavailable with the log's end."""
+    from noded import device_cluster_record
+
+    installation.upgrade_data_format()
+    for directory in (installation.run, installation.logs):
+        directory.mkdir(exist_ok=True, mode=0o700)
+    make_directory(installation.policy)  # empty, for the operator to write in
+    keyring.create(installation.keys, RealEnv())  # before anybody looks for them
+    is_member, is_keeper = (
+        (installation.identity / name).exists() for name in (ROSTER, AUTHORITY_KEY)
+    )
+    if is_keeper or not is_member:  # other nodes are given them when they join
+        keyring.create(installation.object_keys, RealEnv())
+    device_cluster_record.take_newer(installation)
+    reader, writer = os.pipe()
+    log_path = installation.logs / "supervisor.log"
+    arguments = ["--data", str(installation.data), "--ready-fd", str(writer)]
+    if not detach:
+        arguments += ["--with-parent", str(os.getpid())]
+    with log_path.open("ab") as sink:
+        process = subprocess.Popen(
+            [sys.executable, "-m", "cli.supervisor", *arguments],
+            stdin=subprocess.DEVNULL,
+            stdout=sink,
+            stderr=sink,
+            pass_fds=(writer,),
+            cwd="/",
+            start_new_session=True,
+        )
+    os.close(writer)
+    with os.fdopen(reader, "rb") as pipe:
+        if not select.select([pipe], [], [], PATIENT_S)[0]:
+            who = own_command(installation)("doctor")
+            click.echo(f"Still starting; `{who}` tells who is not ready yet.", err=True)
+        answer = pipe.read()
+    if answer != b"ready":
+        process.wait(START_TIMEOUT_S)
+        if answer == STOPPED or process.returncode == -signal.SIGTERM:
+            raise Unavailable("StartStopped", "the cloud was told to stop while it started")
+        if shutil.disk_usage(installation.data).free < LEFT_BYTES:  # nor could logs be written
+            text = f"the disk of {installation.data} is full: free some MiB there, but nothing below that directory except in `logs`"
+            raise Unavailable("StartFailed", f"the cloud did not start: {text}")
+        why = last_words(installation, answer.decode().split() or ["supervisor"])
+        raise Unavailable("StartFailed", f"the cloud did not start:\n{why}")
+    return process
+
+
+def last_words(installation: Installation, names: list[str]) -> str:
+    """The end of the logs of those that did not start."""
+    lines = []
+    for name in names:
+        path = installation.logs / f"{name}.log"
+        text = path.read_text(errors="replace") if path.exists() else ""
+        lines += [f"  {path.name}: {line[-400:]}" for line in text.strip().splitlines()[-3:]]
+    return "\n".join(lines) + f"\nMore in {installation.logs}."
+
+
+def stay(supervisor: subprocess.Popen[bytes]) -> int:
+    """Wait in the foreground; Ctrl-C and SIGTERM stop the cloud."""
+
+    def stop(number: int, frame: object) -> None:
+        del number, frame
+        supervisor.send_signal(signal.SIGTERM)
+
+    signal.signal(signal.SIGTERM, stop)
+    signal.signal(signal.SIGINT, stop)
+    click.echo("Ctrl-C stops it.")
+    status = supervisor.wait()
+    click.echo("stopped")
+    return status
+
+
+def panel(installation: Installation, state: str) -> str:
+    """What a person needs to know, in a few lines."""
+    config = installation.config()
+    url = object_url(config)
+    command = own_command(installation)
+    return (
+        f"Ringstack is {state}\n"
+        f"  S3           {url}\n"
+        f"  Swift        {url}/auth/v1.0\n"
+        f"  OpenStack    {identity_url(config)}\n"
+        f"  console      {identity_url(config).removesuffix('/identity')}/console\n"
+        f'  credentials  eval "$({command("env")})"\n'
+        f"  data         {installation.data} ({len(local_devices(installation))} devices)\n"
+        f"  stop         {command('down')}"
+    )
+
+
+def own_command(installation: Installation) -> Callable[[str], str]:
+    """How this person calls a subcommand for this cloud: by name when it is on the PATH, and with `sudo` what root runs."""
+    program = Path(sys.argv[0]).absolute()
+    found = shutil.which("ringstack")  # a link, after `make install`
+    is_on_path = found is not None and Path(found).resolve() == program.resolve()
+    name = "ringstack" if is_on_path else os.path.relpath(program)
+    data = (
+        ""
+        if installation.data == default_data()
+        else f" --data {shlex.quote(str(installation.data))}"
+    )
+    of_root = "sudo " if "SUDO_USER" in os.environ and not os.geteuid() else ""
+
+    def called(subcommand: str) -> str:
+        owners = subcommand == "env" and installation.data.stat().st_uid
+        return f"{'' if owners else of_root}{shlex.quote(name)} {subcommand}{data}"
+
+    return called

@@ -1,0 +1,1 @@
+"""Commands that manage nodes, the ring and stored data."""

@@ -1,0 +1,414 @@
+"""`ringstack node`: the machines of a cluster.
+
+`token` on a node of the cluster, `join` with it on a new machine; then `ring plan` and `ring apply` on the
+keeper give the new devices their share. `list` asks every node how it is, `remove` puts one out for good.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+import shutil
+import time
+from pathlib import Path
+from urllib.parse import quote, urlsplit
+
+import click
+import msgspec
+
+from apid.operate.nodes import standings
+from cli.api_client import OpenStack
+from cli.cloud import compute_prerequisites
+from cli.cloud.init_data_dir import (
+    check_free,
+    check_never_ran,
+    default_proxy_count,
+    device_paths,
+    node_name,
+)
+from cli.cloud.up import check_ports_free, free_port, split, start, welcome
+from cli.cluster.readdress import check_cluster_listen
+from cli.options import data_option, json_option, without_option
+from core.data_format import DATA_FORMAT, describe_mismatch
+from core.errors import Conflict, Corrupt, Refused, RingstackError
+from core.installation import Config, Installation, Secrets, is_loopback, object_url
+from core.real import RealEnv, make_directory, write_durably
+from core.rpc.link import Link
+from core.rpc.membership import Member, Roster, check_member
+from core.rpc.mtls import ROSTER, Trust
+from noded import wire
+from noded.gossip import ask
+from ring.store import RingStore
+
+ANSWER_S = 3.0
+STARTING_S = 10.0  # a node's daemon begins to listen a moment after `up` has returned
+KEY_FILE = re.compile(r"[a-z]{1,32}/[0-9]{1,9}\Z")
+
+
+@click.group()
+def node() -> None:
+    """Machines of this cloud: let them join, list and remove them."""
+
+
+@node.command()
+@data_option
+@json_option
+@click.option(
+    "--valid",
+    "valid_minutes",
+    type=click.IntRange(1, 10_080),
+    default=60,
+    show_default=True,
+    help="Minutes until it is too old.",
+)
+def token(data: Path, *, as_json: bool, valid_minutes: int) -> None:
+    """A token that lets one machine join, once."""
+    from noded import primary
+
+    installation = Installation(data)
+    roster = primary.roster_of(installation)
+    if installation.config().node == roster.keeper:
+        text = primary.make_token(installation, RealEnv().wall_us(), valid_minutes * 60)
+    else:
+        text = asyncio.run(token_of_keeper(installation, roster, valid_minutes * 60))
+    address = keeper_address(roster)
+    if as_json:
+        click.echo(json.dumps({"token": text, "address": address, "minutes": valid_minutes}))
+        return
+    click.echo(f"On the new machine, within {valid_minutes} minutes:")
+    click.echo(f"  ringstack node join {address} --token {text}")
+
+
+def keeper_address(roster: Roster) -> str:
+    """HOST:PORT of the keeper."""
+    member = roster.member(roster.keeper)
+    assert member is not None
+    return member.address.removeprefix("tls:")
+
+
+async def token_of_keeper(installation: Installation, roster: Roster, valid_s: int) -> str:
+    """Ask the keeper for a token, as one of its nodes."""
+    link = Link(
+        RealEnv(),
+        f"tls:{keeper_address(roster)}",
+        installation.secrets().cluster_key,
+        trust=Trust(installation.identity),
+    )
+    await link.wait_up(ANSWER_S)
+    try:
+        return (await ask(link, wire.TOKEN, wire.encode(valid_s))).decode()
+    finally:
+        link.close()
+
+
+@node.command()
+@click.argument("address")
+@data_option
+@click.option("--token", "token_text", required=True, help="From `ringstack node token`.")
+@click.option("--devices", multiple=True, metavar="N|PATH", help="How many, or each directory.")
+@click.option("--name", help="This node's name. [default: the host's]")
+@click.option("--zone", type=click.IntRange(0, 65535), default=1, show_default=True)
+@click.option("--region", type=click.IntRange(0, 65535), default=1, show_default=True)
+@click.option("--cluster-listen", required=True, metavar="HOST:PORT", help="Where others reach it.")
+@click.option("--plain-links", is_flag=True, help="No TLS between the storage of nodes.")
+@click.option("--listen", default="127.0.0.1", show_default=True, metavar="ADDR")
+@click.option("--object-port", type=click.IntRange(0, 65535), default=8080, show_default=True)
+@click.option("--api-port", type=click.IntRange(0, 65535), default=5000, show_default=True)
+@click.option("--proxies", type=click.IntRange(1, 64), help="[default: one for each two cores]")
+@click.option("--objectd-count", type=click.IntRange(1, 64), help="[default: one for each device]")
+@without_option
+@click.option("--no-start", is_flag=True, help="Only join; `ringstack up` starts it.")
+@json_option
+def join(
+    address: str,
+    data: Path,
+    *,
+    token_text: str,
+    devices: tuple[str, ...],
+    name: str | None,
+    zone: int,
+    region: int,
+    cluster_listen: str,
+    plain_links: bool,
+    listen: str,
+    object_port: int,
+    api_port: int,
+    proxies: int | None,
+    objectd_count: int | None,
+    without: tuple[str, ...],
+    no_start: bool,
+    as_json: bool,
+) -> None:
+    """Make this machine a node of the cluster that has a node at ADDRESS."""
+    began = time.monotonic()
+    installation = Installation(data)
+    if installation.exists or installation.identity.exists():
+        raise Conflict("Exists", f"there is a cloud in {installation.data}: choose another --data")
+    check_never_ran(installation)
+    member = Member(name or node_name(), f"tls:{cluster_listen}", zone, region)
+    check_member(member)
+    paths = device_paths(installation, split(devices))
+    check_free(installation, paths)
+    config = Config(
+        installation="",
+        listen=listen,
+        object_port=object_port or free_port(listen),
+        api_port=api_port or free_port(listen),
+        region="",
+        domains=(),
+        proxy_count=proxies or default_proxy_count(),
+        node=member.name,
+        zone=zone,
+        ring_region=region,
+        cluster_listen=cluster_listen,
+        plain_links=plain_links,
+        objectd_count=objectd_count,
+        without=without,
+    )
+    check_cluster_listen(cluster_listen)
+    check_ports_free(config.listen, config.object_port, config.api_port)
+    written = (installation.identity, installation.ring, installation.keys.parent)
+    new_directories = [directory for directory in written if not directory.exists()]
+    try:
+        become_member(installation, config, address.removeprefix("tls:"), token_text, paths)
+    except BaseException:
+        # Without this cleanup, a repeated join would take the directory for an existing cloud.
+        if not installation.exists:
+            for directory in new_directories:
+                shutil.rmtree(directory, ignore_errors=True)
+        raise
+    if not no_start and as_json:
+        start(installation, detach=True)
+    if as_json:
+        url = object_url(config)
+        facts = {"node": member.name, "staged_devices": len(paths), "object_url": url}
+        click.echo(json.dumps({**facts, "started": not no_start}, indent=2))
+        return
+    click.echo(f"{member.name} is a node of the cluster; its {len(paths)} devices are staged.")
+    if not no_start:
+        start(installation, detach=True)
+        welcome(installation, began)
+    click.echo("Next, on the keeper: ringstack ring plan, then apply.")
+    roster = Trust(installation.identity).roster()
+    if len(roster.members) == 2:
+        click.echo(
+            f"With two machines the cloud still stops when {roster.keeper} is away; with a third one any may be."
+        )
+
+
+def become_member(
+    installation: Installation, config: Config, address: str, token_text: str, paths: list[Path]
+) -> None:
+    """Join with a token and write this node's data directory. Raises Refused, Conflict, Unavailable."""
+    from noded import certificate_authority, join_client
+    from noded.join_token import decode_token
+
+    fingerprint, secret = decode_token(token_text)
+    make_directory(installation.data)
+    installation.data.chmod(0o700)
+    public = certificate_authority.make_key(installation.identity)
+    assert config.cluster_listen is not None
+    application = wire.Application(
+        secret,
+        Member(config.node, f"tls:{config.cluster_listen}", config.zone, config.ring_region),
+        public,
+        tuple(str(path) for path in paths),
+        config.objectd_count,
+        config.plain_links,
+        DATA_FORMAT,
+    )
+
+    async def ask_to_join() -> tuple[bytes, wire.Welcome]:
+        pem = await join_client.fetch_authority(address, fingerprint, wait_s=STARTING_S)
+        return pem, await join_client.join(address, pem, application)
+
+    pem, welcome = asyncio.run(ask_to_join())
+    store_welcome(installation, config, pem, welcome)
+
+
+def store_welcome(
+    installation: Installation, config: Config, pem: bytes, welcome: wire.Welcome
+) -> None:
+    """Write what the keeper has handed over; the settings last. Raises Corrupt, Refused."""
+    from noded import certificate_authority as authority
+    from ring.file import decode_epoch
+
+    if welcome.data_format != DATA_FORMAT:
+        raise Refused("OtherDataFormat", describe_mismatch("the cluster", welcome.data_format))
+    for directory in (installation.run, installation.logs, installation.ring):
+        make_directory(directory)
+    authority.store_certificate(installation.identity, welcome.certificate, pem)
+    authority.verify(pem, welcome.roster)
+    write_durably(installation.identity / ROSTER, welcome.roster)
+    RingStore(installation.ring).write(decode_epoch(welcome.ring, "the keeper's ring"))
+    for name, key in welcome.keys.items():
+        if not KEY_FILE.match(name):
+            raise Corrupt("BadKeyName", f"the keeper has a key file named {name!r}")
+        make_directory((installation.data / "keys" / name).parent)
+        write_durably(installation.data / "keys" / name, key)
+    without = set(config.without)
+    if not welcome.database and out_of_reach(welcome.identity, config):
+        without.add(compute_prerequisites.COMPUTE)
+    installation.write(
+        msgspec.structs.replace(
+            config,
+            installation=welcome.installation,
+            region=welcome.region,
+            domains=welcome.domains,
+            database=welcome.database,
+            identity="" if welcome.database else welcome.identity,
+            without=tuple(sorted(without)),
+        ),
+        msgspec.json.decode(welcome.secrets, type=Secrets),
+    )
+
+
+def out_of_reach(url: str, config: Config) -> bool:
+    """An API listens for its own machine alone, and that is another one. Pure."""
+    assert config.cluster_listen is not None
+    own = config.cluster_listen.rpartition(":")[0]
+    return is_loopback(urlsplit(url).hostname or "") and not is_loopback(own)
+
+
+@node.command("list")
+@data_option
+@json_option
+def list_(data: Path, *, as_json: bool) -> None:
+    """Every node: its place, its devices, and how it is."""
+    from noded.primary import roster_of
+
+    installation = Installation(data)
+    roster = roster_of(installation)
+    rows = asyncio.run(standings(RealEnv(), installation, roster))
+    if as_json:
+        click.echo(json.dumps({"version": roster.version, "nodes": rows}, indent=2))
+        return
+    wide = max(len("node"), *(len(row["name"]) for row in rows))
+    click.echo(f"{'node':<{wide}}  {'address':<24} {'region':>6} {'zone':>5} {'devices':>7}  state")
+    for row in rows:
+        state = f"ring {row['ring']}" if row["up"] else "does not answer"
+        role = ", keeper" if row["keeper"] else ", lost" if row["lost"] else ""
+        click.echo(
+            f"{row['name']:<{wide}}  {row['address']:<24} {row['region']:>6} {row['zone']:>5} "
+            f"{row['devices']:>7}  {state}{role}"
+        )
+
+
+@node.command()
+@data_option
+@json_option
+def repair(data: Path, *, as_json: bool) -> None:
+    """Have every node compare its devices with the others now, and repair what differs."""
+    from noded.primary import roster_of
+
+    installation = Installation(data)
+    silent = asyncio.run(repair_now(installation, roster_of(installation)))
+    if as_json:
+        click.echo(json.dumps({"silent": silent}))
+        return
+    for name in silent:
+        click.echo(f"node {name} does not answer")
+
+
+async def repair_now(installation: Installation, roster: Roster) -> list[str]:
+    """Ask all nodes; returns the names of those that do not answer."""
+    env, trust = RealEnv(), Trust(installation.identity)
+    key = installation.secrets().cluster_key
+
+    async def one(member: Member) -> str | None:
+        link = Link(env, member.address, key, trust=trust)
+        try:
+            if not await link.wait_up(ANSWER_S):
+                return member.name
+            await ask(link, wire.REPAIR)
+        except RingstackError:
+            return member.name
+        finally:
+            link.close()
+        return None
+
+    answers = await asyncio.gather(*(one(member) for member in roster.members))
+    return [name for name in answers if name is not None]
+
+
+def answers(installation: Installation, name: str) -> bool:
+    """The node daemon of that name can be reached from here."""
+    from noded.primary import roster_of
+
+    roster = roster_of(installation)
+    members = tuple(one for one in roster.members if one.name == name)
+    alone = msgspec.structs.replace(roster, members=members)
+    return any(row["up"] for row in asyncio.run(standings(RealEnv(), installation, alone)))
+
+
+async def servers_on(installation: Installation, name: str) -> list[str]:
+    """Ids of the servers of all projects on a host. Raises RingstackError."""
+    api = OpenStack(installation)
+    await api.log_in()
+    found = await api.call("GET", f"/compute/v2.1/servers?all_tenants=1&host={quote(name)}")
+    return [one["id"] for one in found["servers"]]
+
+
+def check_servers(installation: Installation, name: str, *, lost: bool) -> str:
+    """A node that is put out takes the disks from under its servers. Of a `lost` one: what there is to say of them. Raises Conflict."""
+    listing = f"`openstack server list --all-projects --host {name}`"
+    try:
+        count = len(asyncio.run(servers_on(installation, name)))
+    except RingstackError as error:
+        text = f"whether node {name} has servers is not known ({error.message})"
+        advice = f"see {listing} later" if lost else "the cloud has to run for this"
+    else:
+        if not count:
+            return ""
+        text = f"node {name} has {count} server{'s' * (count != 1)} ({listing})"
+        advice = f"`openstack server {'evacuate' if lost else 'migrate'}` moves them away"
+    if not lost:
+        raise Conflict("NodeHasServers", f"{text}: {advice}; or say --lost if it is gone for good")
+    return f"{text}: {advice}"
+
+
+@node.command()
+@click.argument("name")
+@data_option
+@json_option
+@click.option("--lost", is_flag=True, help="It is gone, with what its devices hold.")
+@click.option(
+    "--accept-loss",
+    is_flag=True,
+    help="With --lost: go on with what is left, even where that is no majority. Newest records may be lost.",
+)
+def remove(name: str, data: Path, *, as_json: bool, lost: bool, accept_loss: bool) -> None:
+    """Put the node NAME out of the cluster for good."""
+    from cli.cluster import rebalance
+    from noded import primary as keeper
+
+    installation = Installation(data)
+    if not installation.exists:
+        raise Refused("NoInstallation", f"there is no cloud in {installation.data}")
+    if lost and answers(installation, name):
+        raise Conflict("NotLost", f"node {name} answers: empty its devices, or stop it first")
+    if accept_loss and not lost:
+        raise click.UsageError("--accept-loss goes with --lost.")
+    keeper.require_keeper(installation)
+    keeper.roster_of(installation).without(name)  # which refuses what is no node, and the keeper
+    was_lost = any(one.node == name for one in RingStore(installation.ring).draft().lost)
+    left = check_servers(installation, name, lost=lost or was_lost)
+    doubtful = rebalance.voices(installation).doubtful if lost else set()
+    staged = keeper.remove(
+        installation, name, lost=lost, accept_loss=accept_loss, doubtful=doubtful
+    )
+    removed = keeper.roster_of(installation).member(name) is None
+    if left:
+        click.echo(f"Note: {left}.", err=True)
+    if as_json:
+        click.echo(json.dumps({"removed": name, "staged_devices": staged, "for_good": removed}))
+        return
+    if removed:
+        click.echo(f"Node {name} is removed; its certificate counts no more.")
+    else:
+        click.echo(f"Node {name} is lost. Should it come back whole, its devices are staged again;")
+        click.echo(f"once they have left the ring, `node remove {name}` puts it out for good.")
+    if staged:
+        numbers = ", ".join(map(str, staged))
+        click.echo(f"Its devices {numbers} leave the ring with the next `ringstack ring apply`.")

@@ -1,0 +1,149 @@
+"""Moving data to where a changed ring wants it, while the cloud runs: what `ringstack ring` shows and steers.
+
+The work is done by the node daemons, and how far it has come is measured from what the devices hold; so
+a command may end at any time, and another one shows the same.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from typing import Any, TypeVar
+
+import click
+from rich.progress import BarColumn, Progress, TextColumn
+
+from apid.operate.cluster_state import Stand, Voices
+from apid.operate.replication import Watch, voices_of
+from cli.cluster.ring_view import format_bytes
+from core.duration import duration
+from core.errors import Unavailable
+from core.installation import Installation
+from core.real import RealEnv
+from ring.goal import Goal
+from ring.store import RingStore
+from store.cluster import Cluster
+from store.connect import connect
+
+T = TypeVar("T")
+LINKS_UP_S = 3.0
+LOOK_EVERY_S = 1.0
+QUIET_LINE_EVERY_S = 10.0
+
+
+def ask_cluster(
+    installation: Installation, ask: Callable[[Cluster], Coroutine[Any, Any, T]]
+) -> T | None:
+    """What the running cluster of a data directory answers; None when it does not run."""
+    if installation.supervisor_pid() is None:
+        return None
+
+    async def work() -> T:
+        cluster = connect(installation, RealEnv(), background=True)
+        try:
+            await cluster.wait_up(LINKS_UP_S)
+            return await ask(cluster)
+        finally:
+            cluster.close()
+
+    return asyncio.run(work())
+
+
+def voices(installation: Installation) -> Voices:
+    """Who of the running cloud can decide; nobody is missing in one that does not run."""
+    return ask_cluster(installation, voices_of) or Voices(set(), set(), set())
+
+
+def follow(data: Path, goal: Goal) -> bool:
+    """Show progress until the ring has arrived; False when the person has seen enough (Ctrl-C).
+
+    Raises Unavailable when the cloud does not run, or no more: then nothing moves.
+    """
+    installation = Installation(data)
+    store = RingStore(installation.ring)
+    bar = Progress(
+        TextColumn("{task.description}"),
+        BarColumn(),
+        TextColumn("{task.fields[text]}"),
+        transient=True,
+    )
+    task = bar.add_task("moving", total=max(1, goal.planned_parts), text="")
+    plain = not bar.console.is_terminal
+
+    async def work() -> None:
+        cluster = connect(installation, RealEnv(), background=True)
+        try:
+            await cluster.wait_up(LINKS_UP_S)
+            watch = Watch(store, cluster)
+            said = 0.0
+            while True:
+                stand = await watch.stand()
+                if stand is None:
+                    return
+                if installation.supervisor_pid() is None:
+                    raise Unavailable(
+                        "NotRunning", "the cloud is not running; data moves on after `ringstack up`"
+                    )
+                text = describe(stand, paused=store.throttle().paused)
+                done = max(0, goal.planned_parts - stand.left_parts)
+                bar.update(task, completed=done, text=text)
+                if plain and time.monotonic() - said > QUIET_LINE_EVERY_S:
+                    said = time.monotonic()
+                    click.echo(f"{done} of {goal.planned_parts} replicas; {text}")
+                await asyncio.sleep(LOOK_EVERY_S)
+        finally:
+            cluster.close()
+
+    try:
+        with bar:
+            asyncio.run(work())
+    except KeyboardInterrupt:
+        return False
+    return True
+
+
+def describe(stand: Stand, *, paused: bool) -> str:
+    """One line."""
+    if paused:
+        return f"paused; {format_bytes(stand.left_bytes)} left"
+    if stand.awaited:
+        names = ", ".join(f"{one.name} ({one.path} on {one.node})" for one in stand.awaited)
+        return f"no answer from {names}: `ringstack doctor` there says why; `ringstack ring abort` turns back"
+    what = "index ranges catch up; " if stand.joint else ""
+    until = "" if stand.left_s is None else f", about {duration(stand.left_s)}"
+    rate = f" at {format_bytes(round(stand.rate_bytes_s))}/s" if stand.rate_bytes_s else ""
+    return f"{what}{format_bytes(stand.left_bytes)} left{rate}{until}"
+
+
+def show_health(report: dict[str, Any], say: Callable[[str], None]) -> None:
+    """The same for a person: what is under-replicated, why, and what happens next."""
+    if not report["running"]:
+        say("The cloud is not running.")
+        return
+    for name in report["silent"]:
+        say(f"Device {name} does not answer: what it holds has a copy less until it comes back.")
+    for name in report["failed"]:
+        say(
+            f"Device {name} takes no writes, and others stand in: its disk has failed or was removed; see `ringstack doctor`."
+        )
+    for name in report["learning"]:
+        say(
+            f"Device {name} may have forgotten records: until it has learned them again from all others, it takes part in no decision."
+        )
+    for row in report["lagging"]:
+        size = format_bytes(row["missing_bytes"])
+        say(
+            f"Device {row['device']} lacks {row['missing']} pieces or ranges ({size}): repair copies them."
+        )
+    if report["replicated_in_s"]:
+        rate = format_bytes(report["repair_bytes_s"])
+        say(f"At {rate}/s that takes about {duration(report['replicated_in_s'])}.")
+    if report["stray_pieces"] or report["stray_registers"]:
+        say(
+            f"{report['stray_pieces']} pieces ({format_bytes(report['stray_bytes'])}) and "
+            f"{report['stray_registers']} registers are on devices that they are about to leave."
+        )
+    if report["replicated"]:
+        say("Everything is where it belongs, in full.")

@@ -1,0 +1,412 @@
+"""`ringstack ring`: create, change, plan, apply and look at the ring of one cloud.
+
+Changes are staged in `<data>/ring/builder.json`. `plan` shows what would move; `apply` makes what was
+staged the goal, to which the running cloud moves its data, epoch by epoch.
+"""
+
+from __future__ import annotations
+
+import json
+import secrets
+import time
+from pathlib import Path
+from typing import Any
+
+import click
+
+from apid.operate import ring_change, ring_facts
+from apid.operate.cluster_state import Live, health
+from apid.operate.replication import look, look_twice
+from apid.operate.ring_change import WEIGHT_DEFAULT, NewDevice, wanted_ring
+from apid.operate.ring_facts import staged_changes
+from cli.cloud.init_data_dir import node_name
+from cli.cluster import ring_view
+from cli.options import data_option, json_option
+from core.errors import Conflict, Refused
+from core.installation import Installation
+from core.real import make_directory
+from ring.draft import Draft
+from ring.epoch import account_range_id, locate_key
+from ring.policy import Policy
+from ring.report import report_table
+from ring.settings import Settings
+from ring.store import RingStore
+
+PART_POWER_DEFAULT = 12
+CODEC_DEFAULT = "isa_l_rs_cauchy"
+
+
+@click.group()
+def ring() -> None:
+    """Devices, placement and rebalancing."""
+
+
+@ring.command()
+@data_option
+@click.option("--part-power", type=int, default=PART_POWER_DEFAULT, show_default=True)
+@click.option("--index-replicas", type=int, default=3, show_default=True)
+@click.option(
+    "--policy",
+    "specs",
+    multiple=True,
+    help="NAME:replicated:N or NAME:erasure:K+M[:CODEC]; the first is the default. "
+    "[default: standard:replicated:3]",
+)
+@click.option(
+    "--overload",
+    type=float,
+    help="Percent a device may exceed its weight's share so that replicas are kept apart. "
+    "[default: as much as it takes]",
+)
+@click.option("--seed", help="64-bit salt, hexadecimal. [default: random]")
+def create(
+    data: Path,
+    *,
+    part_power: int,
+    index_replicas: int,
+    specs: tuple[str, ...],
+    overload: float | None,
+    seed: str | None,
+) -> None:
+    """Start a ring: 2^PART_POWER partitions, no devices yet."""
+    settings = Settings(
+        part_power,
+        secrets.randbits(64) if seed is None else _parse_seed(seed),
+        index_replicas,
+        None if overload is None else overload / 100,
+    )
+    policies = tuple(
+        parse_policy(number, spec)
+        for number, spec in enumerate(specs or ("standard:replicated:3",))
+    )
+    store = _store(data)
+    make_directory(store.directory)
+    with store.locked():
+        if store.has_draft() or store.numbers():
+            raise Conflict("RingExists", f"there is a ring in {store.directory} already")
+        store.write_draft(Draft(settings, policies))
+    click.echo(f"Created a ring of {settings.part_count} partitions in {store.directory}.")
+    click.echo("Next: ringstack ring add, then plan and apply.")
+
+
+def parse_policy(number: int, spec: str) -> Policy:
+    """A policy from NAME:replicated:N or NAME:erasure:K+M[:CODEC]; policy 0 is the default."""
+    name, _, rest = spec.partition(":")
+    kind, _, shape = rest.partition(":")
+    try:
+        if kind == "replicated":
+            replicas = int(shape)
+            return Policy(number, name, kind, replicas=replicas, is_default=number == 0)
+        if kind == "erasure":
+            numbers, _, codec = shape.partition(":")
+            data, parity = map(int, numbers.split("+"))
+            return Policy(
+                number,
+                name,
+                kind,
+                data=data,
+                parity=parity,
+                codec=codec or CODEC_DEFAULT,
+                is_default=number == 0,
+            )
+    except ValueError:
+        pass
+    raise Refused(
+        "InvalidPolicy", f"{spec!r} is neither NAME:replicated:N nor NAME:erasure:K+M[:CODEC]"
+    )
+
+
+def _parse_seed(text: str) -> int:
+    try:
+        return int(text, 16)
+    except ValueError:
+        raise Refused("InvalidSettings", f"seed {text!r} is not hexadecimal") from None
+
+
+@ring.command()
+@data_option
+@click.option("--node", help="Name of the device's machine. [default: this one]")
+@click.option(
+    "--address",
+    help="unix:PATH, tcp:HOST:PORT or tls:HOST:PORT of its objectd. [default: the next]",
+)
+@click.option("--path", required=True, help="The device's directory on that node.")
+@click.option("--region", type=int, default=1, show_default=True)
+@click.option("--zone", type=int, default=1, show_default=True)
+@click.option("--weight", type=float, default=WEIGHT_DEFAULT, show_default=True)
+@click.option("--name", help="Unique name. [default: device-ID]")
+def add(
+    data: Path, *, name: str | None, node: str | None, address: str | None, path: str, **fields: Any
+) -> None:
+    """Stage a new device."""
+    installation = Installation(data)
+    own = installation.config().node if installation.exists else node_name()
+    wanted = NewDevice(node or own, path, name=name or "", address=address or "", **fields)
+    device = ring_change.add_device(installation, wanted, made=True)
+    click.echo(f"Staged device {device.id} ({device.name}); see ringstack ring plan.")
+
+
+@ring.command("set-weight")
+@data_option
+@click.argument("device")
+@click.argument("weight", type=float)
+def set_weight(data: Path, *, device: str, weight: float) -> None:
+    """Stage a new WEIGHT for DEVICE; 0 empties it."""
+    ring_change.set_weight(Installation(data), device, weight)
+    click.echo(f"Staged weight {weight:g} for device {device}; see ringstack ring plan.")
+
+
+@ring.command()
+@data_option
+@click.argument("device")
+def remove(data: Path, *, device: str) -> None:
+    """Stage the removal of DEVICE; the next epochs empty it first."""
+    ring_change.remove_device(Installation(data), device)
+    click.echo(f"Staged the removal of device {device}; see ringstack ring plan.")
+
+
+@ring.command()
+@data_option
+@json_option
+def plan(data: Path, *, as_json: bool) -> None:
+    """Show what apply would move, in all and per device."""
+    found = ring_change.plan(Installation(data), _live(data))
+    if as_json:
+        _print_json(found.to_json())
+    else:
+        ring_view.show_plan(found)
+
+
+@ring.command()
+@data_option
+def unstage(data: Path) -> None:
+    """Forget what is staged, devices of new nodes too; the ring stays as it is."""
+    ring_change.forget_staged(Installation(data))
+    click.echo("Nothing is staged any more.")
+
+
+@ring.command()
+@data_option
+@json_option
+@click.option("--detach", is_flag=True, help="Do not wait until everything has moved.")
+def apply(data: Path, *, as_json: bool, detach: bool) -> None:
+    """Set out for the ring that was staged, and show how it comes along.
+
+    The running cloud moves its data epoch by epoch; this command may be interrupted at any time.
+    """
+    installation = Installation(data)
+    found = ring_change.apply(installation, _live(data), time.time_ns() // 1000)
+    if as_json:
+        _print_json(found.to_json() | {"moving": found.moving})
+    elif not (found.changes or found.moving):
+        click.echo("Nothing is staged; the ring stays as it is.")
+    elif not found.moving:
+        number, parts = found.changes[-1].epoch.number, found.plan.parts
+        click.echo(f"The ring is at epoch {number}; {parts} replicas moved.")
+    elif installation.supervisor_pid() is None:
+        click.echo(f"{found.plan.parts} replicas move once the cloud runs: ringstack up")
+    elif not detach:
+        _follow(data)
+
+
+def _live(data: Path) -> Live | None:
+    """What the devices of a running cloud hold."""
+    installation = Installation(data)
+    if RingStore(installation.ring).current() is None:
+        return None
+    from cli.cluster import rebalance
+
+    return rebalance.ask_cluster(installation, look)
+
+
+def _follow(data: Path) -> None:
+    from cli.cluster import rebalance
+
+    goal = _store(data).goal()
+    if goal is None:
+        click.echo("Nothing moves.")
+    elif rebalance.follow(data, goal):
+        epoch = _store(data).current()
+        click.echo(f"The ring is at epoch {epoch.number if epoch else 0}.")
+        # that the change has ended says nothing of the copies that a lost device had
+        rebalance.show_health(health(_live(data)), click.echo)
+    else:
+        click.echo("The data goes on moving; see ringstack ring status.")
+
+
+@ring.command()
+@data_option
+def follow(data: Path) -> None:
+    """Show how the change that is under way comes along."""
+    _follow(data)
+
+
+@ring.command()
+@data_option
+def pause(data: Path) -> None:
+    """Let nothing move until `resume`; nothing is lost by it."""
+    ring_change.set_throttle(Installation(data), paused=True)
+    click.echo("Paused. ringstack ring resume goes on.")
+
+
+@ring.command()
+@data_option
+def resume(data: Path) -> None:
+    """Go on where `pause` stopped."""
+    ring_change.set_throttle(Installation(data), paused=False)
+    click.echo("Data moves again.")
+
+
+@ring.command()
+@data_option
+@click.argument("rate_mib_s", type=click.IntRange(min=0))
+def throttle(data: Path, *, rate_mib_s: int) -> None:
+    """Let each node move at most RATE_MIB_S MiB a second; 0 is as fast as is kind to clients."""
+    ring_change.set_throttle(Installation(data), rate_bytes_s=rate_mib_s * 1024 * 1024)
+    click.echo("Set." if rate_mib_s else "As fast as is kind to clients.")
+
+
+@ring.command()
+@data_option
+def abort(data: Path) -> None:
+    """Turn back: the wanted devices are those from before the change, and what has moved moves back."""
+    ring_change.turn_back(Installation(data), time.time_ns() // 1000)
+    click.echo("Turning back; see ringstack ring status.")
+
+
+@ring.command()
+@data_option
+@click.argument("device")
+def drain(data: Path, *, device: str) -> None:
+    """Stage emptying DEVICE; it stays in the ring with weight 0."""
+    ring_change.set_weight(Installation(data), device, 0.0)
+    click.echo(f"Staged weight 0 for device {device}; see ringstack ring plan.")
+
+
+@ring.command()
+@data_option
+@click.argument("device")
+@click.option(
+    "--accept-loss",
+    is_flag=True,
+    help="Go on with what is left, even where that is no majority. Newest records may be lost.",
+)
+def replace(data: Path, *, device: str, accept_loss: bool) -> None:
+    """Stage a new, empty device in the place of DEVICE, which is lost: same directory and weight."""
+    from cli.cluster import rebalance
+
+    installation = Installation(data)
+    voices = rebalance.voices(installation)
+    number = ring_change.replace_device(installation, device, voices, accept_loss=accept_loss)
+    click.echo(f"Staged device {number} in the place of {device}; see ringstack ring plan.")
+
+
+@ring.command()
+@data_option
+@json_option
+def status(data: Path, *, as_json: bool) -> None:
+    """Show the epoch, its quality, what is staged, and what is under-replicated."""
+    from cli.cluster import rebalance
+
+    store = _store(data)
+    draft, found = wanted_ring(store), store.newest()
+    reports = (
+        [report_table(found.epoch, width) for width in sorted(found.epoch.tables)]
+        if found.epoch
+        else []
+    )
+    staged = staged_changes(draft, found.epoch)
+    report = health(rebalance.ask_cluster(Installation(data), look_twice))
+    goal, throttle = store.goal(), store.throttle()
+    if as_json:
+        _print_json(
+            {
+                "health": report,
+                "moving": goal is not None,
+                "paused": throttle.paused,
+                "epoch": found.epoch.number if found.epoch else None,
+                "partitions": draft.settings.part_count,
+                "devices": len(found.epoch.devices) if found.epoch else 0,
+                "index_replicas": draft.settings.index_replicas,
+                "tables": [report.to_json() for report in reports],
+                "staged": staged,
+                "damaged": [error.message for error in found.damaged],
+            }
+        )
+    else:
+        ring_view.show_status(draft, found, reports, staged)
+        rebalance.show_health(report, click.echo)
+        if goal is not None:
+            paused = ", paused" if throttle.paused else ""
+            click.echo(f"A change from epoch {goal.from_epoch} is under way{paused}.")
+
+
+@ring.command()
+@data_option
+@json_option
+@click.option("--staged", is_flag=True, help="The wanted devices instead of the current epoch's.")
+def show(data: Path, *, as_json: bool, staged: bool) -> None:
+    """List the devices and the policies."""
+    store = _store(data)
+    draft, current = wanted_ring(store), store.current()
+    source = draft if staged or current is None else current
+    held = ring_facts.partitions_held(None if source is draft else current)
+    if as_json:
+        _print_json(ring_facts.describe(source, held))
+    else:
+        ring_view.show_devices(source, held)
+
+
+@ring.command()
+@data_option
+@json_option
+@click.argument("names", metavar="[ACCOUNT [CONTAINER [OBJECT]]]", nargs=-1)
+@click.option("--key", "key_text", metavar="HEX", help="A blob id or range id.")
+@click.option("--policy", "policy_name", help="Policy of a blob key. [default: the default policy]")
+@click.option("--index", is_flag=True, help="The key is an index range id.")
+def locate(
+    data: Path,
+    *,
+    as_json: bool,
+    names: tuple[str, ...],
+    key_text: str | None,
+    policy_name: str | None,
+    index: bool,
+) -> None:
+    """Show where an account's records, or a key, are placed."""
+    if len(names) > 3 or (not names) == (key_text is None):
+        raise click.UsageError("Give either ACCOUNT [CONTAINER [OBJECT]] or --key HEX.")
+    epoch = _store(data).current()
+    if epoch is None:
+        raise Refused("NoEpoch", "the ring has no epoch yet; run ringstack ring apply")
+    if key_text is not None:
+        key = _parse_key(key_text)
+        policy = epoch.policy(policy_name) if policy_name else epoch.default_policy
+        width = epoch.index_replicas if index else policy.width
+        subject = f"key {key.hex()}"
+    else:
+        key, width = account_range_id(names[0]), epoch.index_replicas
+        subject = f"account {names[0]}, range {key.hex()}"
+    location = locate_key(epoch, key, width)
+    note = ring_view.unlocated(names[1:])
+    if as_json:
+        _print_json(ring_facts.describe_location(epoch, subject, key, location) | {"note": note})
+    else:
+        ring_view.show_location(epoch, subject, location)
+        if note:
+            click.echo(note)
+
+
+def _parse_key(text: str) -> bytes:
+    try:
+        return bytes.fromhex(text)
+    except ValueError:
+        raise Refused("InvalidKey", f"{text!r} is not hexadecimal") from None
+
+
+def _store(data: Path) -> RingStore:
+    return RingStore(data / "ring")
+
+
+def _print_json(document: dict[str, Any]) -> None:
+    click.echo(json.dumps(document, indent=2))

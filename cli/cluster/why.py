@@ -1,0 +1,157 @@
+"""`ringstack why`: why something is where it is, and what happens next with it.
+
+`why server NAME` asks Compute which hosts were thought of for a server, and what each of their filters said.
+
+`why request ID` says by which policy, grant or rule a request was let in or refused.
+
+`why object CONTAINER NAME` asks the running cloud: the partition, its epoch and devices, which of them hold the
+register and which pieces of the body, and what is about to be done about those that do not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from pathlib import Path
+from typing import Any
+from urllib.parse import quote
+
+import click
+
+from apid.operate.slow_requests import traced
+from apid.operate.why_object import explain
+from cli.api_client import OpenStack, answered
+from cli.cluster.rebalance import ask_cluster
+from cli.options import data_option, json_option
+from core.errors import Conflict, NotFound
+from core.installation import Installation
+from core.real import RealEnv
+from core.rpc.service_client import ServiceLink
+from ring.store import RingStore
+from store.record import ObjectName
+
+
+@click.group()
+def why() -> None:
+    """Why something is where it is, and what happens next."""
+
+
+@why.command("object")
+@data_option
+@json_option
+@click.option("--account", help="Storage account. [default: the administrator's]")
+@click.argument("container")
+@click.argument("name")
+def of_object(data: Path, *, as_json: bool, account: str | None, container: str, name: str) -> None:
+    """Why object NAME of CONTAINER is where it is."""
+    installation = Installation(data)
+    where = ObjectName(account or installation.secrets().account, container, name)
+    paused = RingStore(installation.ring).throttle().paused
+    report = ask_cluster(installation, lambda cluster: explain(cluster, where, paused=paused))
+    if report is None:
+        raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
+    if as_json:
+        click.echo(json.dumps(report, indent=2))
+    else:
+        show(report)
+
+
+@why.command("server")
+@data_option
+@json_option
+@click.argument("server")
+def of_server(data: Path, *, as_json: bool, server: str) -> None:
+    """Why a server, named or by its id, is on its host, or on none."""
+    report = asyncio.run(_explain_server(Installation(data), server))
+    if as_json:
+        click.echo(json.dumps(report, indent=2))
+        return
+    where = f"is on {report['host']}" if report["host"] else "is on no host"
+    click.echo(f"server {report['server_id']} {where}; {report['host_count']} hosts are known")
+    fault = report.get("fault") or {}
+    if fault.get("message"):
+        click.echo(f"fault: {fault['message']}")
+    for one in report["reasons"]:
+        said = f"weighs {one['why']}" if one["filter"] == "weight" else one["why"]
+        click.echo(f"  {one['host']:<24} {one['filter']:<18} {said}")
+    if not report["reasons"]:
+        click.echo("the scheduler has not been asked about it")
+
+
+@why.command("request")
+@data_option
+@json_option
+@click.argument("request_id")
+def of_request(data: Path, *, as_json: bool, request_id: str) -> None:
+    """Why a request to this machine was answered as it was; its id is in each answer (x-amz-request-id, X-Trans-Id)."""
+    found = traced(Installation(data).logs, request_id)
+    if found is None:
+        text = f"no log of this machine knows a request {request_id}; they keep the latest few thousand"
+        raise NotFound("NoSuchRequest", text)
+    if as_json:
+        click.echo(json.dumps(found, indent=2))
+        return
+    click.echo(f"{found['method']} {found['path']} from {found['peer']}: {found['status']}")
+    for reason in found["said"]:
+        click.echo(f"  {reason}")
+    if not found["said"]:
+        click.echo(
+            "  no policy, list or block was asked: what the caller's role allows was enough, or nothing was"
+        )
+
+
+async def _explain_server(installation: Installation, server: str) -> dict[str, Any]:
+    api = ServiceLink.to_api(RealEnv(), installation)
+    try:
+        reply = await api.call("GET", f"/compute/why/{quote(server, safe='')}")
+        if reply.status == 404:
+            server_id = await _id_of(installation, server)
+            reply = await api.call("GET", f"/compute/why/{server_id}")
+    finally:
+        api.close()
+    report: dict[str, Any] = answered(reply)
+    return report
+
+
+async def _id_of(installation: Installation, name: str) -> str:
+    """The only server of a name, of whatever project. Raises NotFound, Conflict."""
+    cloud = OpenStack(installation)
+    await cloud.log_in()
+    pattern = quote(f"^{re.escape(name)}$", safe="")
+    found = await cloud.call("GET", f"/compute/v2.1/servers?all_tenants=True&name={pattern}")
+    ids = [str(row["id"]) for row in found["servers"] if row["name"] == name]
+    if not ids:
+        raise NotFound("NoSuchServer", f"there is no server {name}")
+    if len(ids) > 1:
+        raise Conflict("SeveralServers", f"these are all called {name}: {', '.join(ids)}")
+    return ids[0]
+
+
+def show(report: dict[str, Any]) -> None:
+    """The report for a person."""
+    where, register = report["object"], report["register"]
+    if report["exists"]:
+        click.echo(f"{where}: {report['size']} bytes, policy {report['policy']}")
+    else:
+        click.echo(f"{where}: there is no such object (a name has its place all the same)")
+    moving = ", moving" if report["joint"] else ""
+    click.echo(
+        f"register: partition {register['partition']} of epoch {report['epoch']}, "
+        f"replicas since epoch {register['since_epoch']}{moving}"
+    )
+    _show_copies(register)
+    if report["inline"]:
+        click.echo("body: in the register itself")
+    for blob in report["blobs"]:
+        click.echo(f"blob {blob['blob']}: {blob['length']} bytes, partition {blob['partition']}")
+        _show_copies(blob)
+    if report["blobs_left_out"]:
+        click.echo(f"and {report['blobs_left_out']} more blobs")
+
+
+def _show_copies(part: dict[str, Any]) -> None:
+    for copy in part["copies"]:
+        place = f"{copy['name']} on {copy['node']}, zone {copy['zone']}"
+        click.echo(f"  {copy['state']:<7} {copy['role']:<11} {place}")
+    click.echo(f"  next: {part['next']}")

@@ -1,0 +1,1 @@
+"""The `ringstack demo` command and its scenarios."""

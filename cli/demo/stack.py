@@ -1,0 +1,185 @@
+"""`ringstack demo stack`: two web servers with a disk each, from one template.
+
+They are drawn, made, asked for their pages, changed and removed; each step is told with its time.
+"""
+
+from __future__ import annotations
+
+import graphlib
+import os
+from collections.abc import Mapping
+from typing import Any
+
+import click
+
+from cli.api_client import OpenStack, until
+from cli.cloud.default_resources import IMAGE, PUBLIC
+from cli.demo.server import READY_S, STEP_S, step
+from core.api.client import Client
+from core.errors import NotFound, Refused, RingstackError
+from core.installation import Installation
+from stackd.template.definition import Design, Wanted
+
+SERVERS = (1, 2)
+FACTS = {"OS::stack_name": "demo", "OS::stack_id": "", "OS::project_id": ""}
+SAY_HELLO = """#!/bin/sh
+mkdir -p /www && echo "hello from server NUMBER" > /www/index.html
+busybox httpd -h /www
+wget -q -O - --post-data '{"status": "SUCCESS"}' DONE
+"""
+
+
+def template() -> dict[str, Any]:
+    """What the demonstration makes, in Heat's language."""
+    resources: dict[str, Any] = {
+        "network": {"type": "OS::Neutron::Net"},
+        "subnet": _of("OS::Neutron::Subnet", network=_get("network"), cidr="10.21.0.0/24"),
+        "router": _of("OS::Neutron::Router", external_gateway_info={"network": PUBLIC}),
+        "leg": _of("OS::Neutron::RouterInterface", router=_get("router"), subnet=_get("subnet")),
+        "web": _of(
+            "OS::Neutron::SecurityGroup",
+            rules=[{"protocol": "tcp", "port_range_min": 80, "port_range_max": 80}],
+        ),
+        "done": {"type": "OS::Heat::WaitConditionHandle"},
+    }
+    for number in SERVERS:
+        resources |= _server(number)
+    resources["ready"] = _of(
+        "OS::Heat::WaitCondition", handle=_get("done"), timeout=READY_S, count=len(SERVERS)
+    )
+    resources["ready"]["depends_on"] = [f"server{number}" for number in SERVERS]
+    addresses = {
+        f"address{number}": {"value": {"get_attr": [f"address{number}", "floating_ip_address"]}}
+        for number in SERVERS
+    }
+    return {
+        "heat_template_version": "2018-08-31",
+        "parameters": {"disk_gb": {"type": "number", "default": 1}},
+        "resources": resources,
+        "outputs": addresses,
+    }
+
+
+def _server(number: int) -> dict[str, Any]:
+    """A server with its port, address and disk."""
+    port, address = f"port{number}", f"address{number}"
+    server, disk = f"server{number}", f"disk{number}"
+    params = {"NUMBER": number, "DONE": {"get_attr": ["done", "endpoint"]}}
+    found = {
+        port: _of("OS::Neutron::Port", network=_get("network"), security_groups=[_get("web")]),
+        address: _of("OS::Neutron::FloatingIP", floating_network=PUBLIC, port_id=_get(port)),
+        disk: _of("OS::Cinder::Volume", size={"get_param": "disk_gb"}),
+        server: _of(
+            "OS::Nova::Server",
+            image=IMAGE,
+            flavor="tiny",
+            networks=[{"port": _get(port)}],
+            user_data_format="RAW",
+            user_data={"str_replace": {"template": SAY_HELLO, "params": params}},
+        ),
+        f"plug{number}": _of(
+            "OS::Cinder::VolumeAttachment", instance_uuid=_get(server), volume_id=_get(disk)
+        ),
+    }
+    found[port]["depends_on"], found[address]["depends_on"] = "subnet", "leg"
+    return found
+
+
+def _of(kind: str, **properties: Any) -> dict[str, Any]:
+    return {"type": kind, "properties": properties}
+
+
+def _get(name: str) -> dict[str, str]:
+    return {"get_resource": name}
+
+
+def drawing(needs: Mapping[str, set[str]]) -> list[str]:
+    """A line for all that can be made at the same time, each with what it waits for. Pure."""
+    order = graphlib.TopologicalSorter(needs)
+    order.prepare()
+    lines: list[str] = []
+    while ready := sorted(order.get_ready()):
+        order.done(*ready)
+        told = (f"{one} ({', '.join(sorted(needs[one]))})" if needs[one] else one for one in ready)
+        lines.append(f"{'   ' if lines else ''}{' · '.join(told)}")
+    return [f"{'└─ ' if at else ''}{line.strip()}" for at, line in enumerate(lines)]
+
+
+async def show_stack(installation: Installation) -> None:
+    """The whole of it; what it makes it removes again. Raises RingstackError when a step fails."""
+    cloud = OpenStack(installation)
+    await cloud.log_in()
+    demo = StackDemo(cloud)
+    try:
+        await demo.run()
+    finally:
+        await demo.remove()
+
+
+class StackDemo:
+    """One stack."""
+
+    def __init__(self, cloud: OpenStack) -> None:
+        self._cloud = cloud
+        self._stacks = f"/orchestration/v1/{cloud.project_id}/stacks"
+        self._name = f"demo-{os.getpid()}"
+        self._path = ""
+
+    async def run(self) -> None:
+        """Every step."""
+        wanted = template()
+        needs = Design(Wanted(wanted), FACTS).needs
+        click.echo(
+            f"\nTwo web servers from one template: {len(needs)} resources, and what each needs"
+        )
+        for line in drawing(needs):
+            click.echo(f"  {line}")
+        with step("made, and both guests say that they are done"):
+            body = {"stack_name": self._name, "template": wanted}
+            made = await self._cloud.call("POST", self._stacks, body)
+            self._path = f"{self._stacks}/{self._name}/{made['stack']['id']}"
+            shown = await until(lambda: self._done("CREATE"), "the stack", 2 * READY_S)
+        for one in shown["outputs"]:
+            with step(f"http://{one['output_value']}/ answers"):
+                await self._page(one["output_value"])
+        change = {"template": wanted, "parameters": {"disk_gb": 2}}
+        told = await self._cloud.call("PUT", f"{self._path}/preview", change)
+        names = {how: len(some) for how, some in told["resource_changes"].items() if some}
+        click.echo(
+            f"  larger disks would mean: {', '.join(f'{n} {how}' for how, n in names.items())}"
+        )
+        with step("disks grown while the servers run"):
+            await self._cloud.call("PUT", self._path, change)
+            await until(lambda: self._done("UPDATE"), "the change", STEP_S)
+
+    async def _done(self, action: str) -> dict[str, Any] | None:
+        """The stack, once it is what was asked for. Raises Refused."""
+        shown: dict[str, Any] = (await self._cloud.call("GET", self._path))["stack"]
+        if shown["stack_status"].endswith("_FAILED"):
+            raise Refused("Stack", shown["stack_status_reason"])
+        return shown if shown["stack_status"] == f"{action}_COMPLETE" else None
+
+    async def _page(self, address: str) -> None:
+        async def answers() -> bool | None:
+            try:
+                reply = await Client(f"http://{address}").call("GET", "/")
+            except (OSError, RingstackError):
+                return None
+            return True if reply.status == 200 and b"hello from server" in reply.body else None
+
+        await until(answers, f"the page at {address}", STEP_S)
+
+    async def remove(self) -> None:
+        """All of it."""
+        if not self._path:
+            return
+
+        async def gone() -> bool | None:
+            try:
+                return True if await self._done("DELETE") else None
+            except NotFound:
+                return True
+
+        with step("removed, with everything in it"):
+            await self._cloud.call("DELETE", self._path)
+            await until(gone, "the removal", 2 * STEP_S)

@@ -1,0 +1,1 @@
+"""Commands for individual services: images, volumes, keys and telemetry."""

@@ -1,0 +1,131 @@
+"""`ringstack key`: master keys of encrypted objects, their own and named ones (S3's KMS keys)."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Coroutine
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, NamedTuple, TypeVar
+
+import click
+
+from cli.cluster.rebalance import ask_cluster
+from cli.options import data_option, json_option
+from cli.services.token_keys import require_keeper_of_keys
+from core.auth import keyring
+from core.errors import Conflict
+from core.installation import Installation
+from core.real import RealEnv
+from proxy.encryption.envelope import DEFAULT
+from proxy.encryption.master_keys import KEPT_MAX, FileMasters, NamedKey, StoredKeys
+from store.cluster import Cluster
+from store.cluster_store import ClusterStore
+
+T = TypeVar("T")
+
+
+class Row(NamedTuple):
+    """What is told of a key; never the key."""
+
+    name: str
+    versions: int
+    enabled: bool
+    made: str  # the version that seals now
+
+
+@click.group()
+def key() -> None:
+    """Master keys of encrypted objects."""
+
+
+@key.command()
+@data_option
+@click.argument("name")
+def create(data: Path, name: str) -> None:
+    """Make a key that requests and buckets can name: aws:kms with this key id."""
+    _ask(data, lambda keys: keys.create(name))
+    click.echo(f"key {name} can be used now")
+
+
+@key.command()
+@data_option
+@click.argument("name", default=DEFAULT)
+def rotate(data: Path, name: str) -> None:
+    """Make a new version, which seals from now on; old objects stay readable. Without a name: the cloud's own key."""
+    if name != DEFAULT:
+        made = _ask(data, lambda keys: keys.rotate(name))
+        click.echo(f"key {name} has {len(made.versions)} versions now")
+        return
+    installation = Installation(data)
+    require_keeper_of_keys(installation)
+    FileMasters(installation.object_keys).current()  # a cloud that has never started has none
+    number = keyring.rotate(installation.object_keys, RealEnv(), KEPT_MAX)
+    click.echo(f"version {number} of the cloud's own key seals now; none is removed")
+
+
+@key.command()
+@data_option
+@click.argument("name")
+def disable(data: Path, name: str) -> None:
+    """Let nobody use a key: objects under it can be neither written nor read, within seconds."""
+    _ask(data, lambda keys: keys.enable(name, enabled=False))
+    click.echo(f"key {name} is disabled")
+
+
+@key.command()
+@data_option
+@click.argument("name")
+def enable(data: Path, name: str) -> None:
+    """Let a disabled key be used again."""
+    _ask(data, lambda keys: keys.enable(name, enabled=True))
+    click.echo(f"key {name} is enabled")
+
+
+@key.command("list")
+@data_option
+@json_option
+def show(data: Path, *, as_json: bool) -> None:
+    """Which keys there are."""
+    rows = [*_own(Installation(data)), *_ask(data, _named)]
+    if as_json:
+        click.echo(json.dumps([row._asdict() for row in rows], indent=2))
+        return
+    for row in rows:
+        state = "enabled" if row.enabled else "disabled"
+        click.echo(f"{row.name:<32} {row.versions:>4} versions  {state:<8}  {row.made}")
+
+
+def _own(installation: Installation) -> list[Row]:
+    """The cloud's own key, the staged version not counted."""
+    files = keyring.numbered(installation.object_keys)
+    if len(files) < 2:
+        return []
+    made_s = files[max(files)].stat().st_mtime
+    return [Row(DEFAULT, len(files) - 1, enabled=True, made=_time(made_s))]
+
+
+async def _named(keys: StoredKeys) -> list[Row]:
+    return [_row(name, await keys.get(name)) for name in await keys.names()]
+
+
+def _row(name: str, found: NamedKey) -> Row:
+    return Row(name, len(found.versions), found.enabled, _time(found.rotated_us / 1_000_000))
+
+
+def _time(seconds: float) -> str:
+    return datetime.fromtimestamp(seconds, UTC).isoformat(timespec="seconds")
+
+
+def _ask(data: Path, work: Callable[[StoredKeys], Coroutine[Any, Any, T]]) -> T:
+    """Work on the named keys of a running cloud. Raises Conflict."""
+    installation = Installation(data)
+
+    async def on_cluster(cluster: Cluster) -> list[T]:
+        masters = FileMasters(installation.object_keys)
+        return [await work(StoredKeys(ClusterStore(cluster), cluster.env, masters))]
+
+    found = ask_cluster(installation, on_cluster)
+    if found is None:
+        raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
+    return found[0]

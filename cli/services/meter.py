@@ -1,0 +1,96 @@
+"""`ringstack meter`: what this cloud measures of itself."""
+
+from __future__ import annotations
+
+import sys
+from pathlib import Path
+
+import click
+
+from cli.cluster.rebalance import ask_cluster
+from cli.options import data_option
+from computed.agent.outbox import METERS, last_taken
+from computed.agent.paths import DIRECTORY
+from core.errors import Conflict, NotFound, Refused
+from core.installation import Installation
+from core.real import RealEnv
+from meterd.collection.chain import Chain, Finding
+from meterd.collection.settings import FILE, load, shown
+from meterd.metrics.times import instant_ns, instant_text
+from meterd.store.batches import RingBatches
+from store.cluster import Cluster
+from store.cluster_store import ClusterStore
+
+SHOWN_MAX = 50  # findings of a node
+
+
+@click.group()
+def meter() -> None:
+    """What is measured, and whether anybody has changed it since."""
+
+
+@meter.command()
+@data_option
+def config(data: Path) -> None:
+    """Print what holds, as DATA/policy/metering.yaml would say it."""
+    path = Installation(data).policy / FILE
+    settings = load(path)
+    click.echo(f"# {path}" if path.exists() else f"# the defaults: there is no {path}")
+    click.echo(shown(settings), nl=False)
+
+
+@meter.command()
+@data_option
+@click.option("--node", help="Its name. [default: all]")
+@click.option(
+    "--since", metavar="TIME", help="An instant, or `-7 days`. [default: all that is kept]"
+)
+def verify(data: Path, *, node: str | None, since: str | None) -> None:
+    """Check that what nodes have measured is what they have signed, all of it and in order."""
+    installation = Installation(data)
+    try:
+        since_us = 0 if since is None else instant_ns(since, RealEnv().wall_us() * 1000) // 1000
+    except ValueError:
+        raise Refused("BadTime", f"{since!r} is no time: 2026-12-01 is one") from None
+    # what is sent while we look is not missing
+    taken = last_taken(installation.data / DIRECTORY / METERS)
+    found = ask_cluster(installation, lambda cluster: _verified(cluster, node, since_us))
+    if found is None:
+        raise Conflict("NotRunning", "the cloud is not running; start it with ringstack up")
+    if not found and node is not None:
+        raise NotFound("NoBatches", f"there is nothing that {node} has measured")
+    if not found:
+        click.echo("Nothing is signed yet: no host of this cloud has measured a server.")
+    own = installation.config().node
+    is_good = True
+    for host, (chain, known) in found.items():
+        ended = chain.end(taken) if host == own and taken is not None else ()
+        findings = [*known, *ended]
+        is_good = is_good and not findings
+        _tell(host, chain, findings)
+    sys.exit(not is_good)
+
+
+async def _verified(
+    cluster: Cluster, node: str | None, since_us: int
+) -> dict[str, tuple[Chain, list[Finding]]]:
+    """What is wrong, by host."""
+    batches = RingBatches(cluster.env, ClusterStore(cluster))
+    found = {}
+    for host in await batches.hosts():
+        if node in {None, host}:
+            chain, findings = Chain(host), list[Finding]()
+            async for label, raw in batches.read(host, since_us):
+                findings += chain.add(*label, raw)
+            found[host] = chain, findings
+    return found
+
+
+def _tell(host: str, chain: Chain, findings: list[Finding]) -> None:
+    until = "" if chain.last is None else f" until {instant_text(chain.last.taken_us)}"
+    state = f"{len(findings)} faults" if findings else "whole"
+    click.echo(f"{host}: {chain.count} batches{until}, {state}; key {chain.key.hex() or 'unknown'}")
+    for one in findings[:SHOWN_MAX]:
+        click.echo(f"  {one}")
+    if len(findings) > SHOWN_MAX:
+        click.echo(f"  and {len(findings) - SHOWN_MAX} more")

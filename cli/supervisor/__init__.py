@@ -1,0 +1,1 @@
+"""The process supervisor, which starts, monitors and restarts the daemons."""

@@ -1,0 +1,1 @@
+"""Developer commands: checks, fault tests, simulation and benchmarks."""

@@ -1,0 +1,132 @@
+"""`ringstack sim`: run seeds of the simulated cluster and say whether every promise held."""
+
+from __future__ import annotations
+
+import json
+import logging
+import multiprocessing
+import os
+import signal
+import sys
+import time
+from collections import deque
+from collections.abc import Generator
+from concurrent.futures import ProcessPoolExecutor
+
+import click
+
+from sim.mutants import MUTANTS
+from sim.plane.mutants import MUTANTS as PLANE_MUTANTS
+from sim.run import Outcome, run_seed
+
+
+@click.command()
+@click.option("--seed", type=int, help="One seed; prints its trace hash and its faults.")
+@click.option("--seeds", type=click.IntRange(1), help="Seeds 0 to N-1, or from --first on.")
+@click.option("--first", type=int, default=0, show_default=True)
+@click.option(
+    "--mutant",
+    type=click.Choice(sorted(MUTANTS | PLANE_MUTANTS)),
+    help="Leave a rule out on purpose.",
+)
+@click.option("--json", "as_json", is_flag=True, help="Print JSON.")
+@click.option("--plane", is_flag=True, help="The control plane instead of the storage cluster.")
+@click.option("--story", help="With --plane: a written-down history, or `all`.")
+@click.option("--calm", is_flag=True, help="With --plane: users alone, no faults.")
+@click.option("--nodes", type=click.IntRange(1), default=1, help="With --plane: API processes.")
+@click.option("--log", is_flag=True, help="With --plane: everything that happened.")
+def sim(
+    *,
+    seed: int | None,
+    seeds: int | None,
+    first: int,
+    mutant: str | None,
+    as_json: bool,
+    plane: bool,
+    story: str | None,
+    calm: bool,
+    nodes: int,
+    log: bool,
+) -> None:
+    """Deterministic simulation of the storage cluster, or of the control plane."""
+    broken = frozenset({mutant} if mutant else ())
+    if broken - (PLANE_MUTANTS if plane else MUTANTS).keys():
+        raise click.UsageError(f"{mutant} is no rule of what is simulated: see --plane")
+    if plane:
+        from cli.testing.sim_plane import run
+
+        numbers = [seed] if seed is not None else list(range(first, first + (seeds or 20)))
+        status = run(numbers, story, broken, calm=calm, nodes=nodes, log=log, as_json=as_json)
+        sys.exit(status)
+    if seed is not None:
+        sys.exit(one(seed, broken, as_json=as_json))
+    sys.exit(many(first, seeds or 100, broken, as_json=as_json))
+
+
+def one(seed: int, broken: frozenset[str], *, as_json: bool) -> int:
+    """Run one seed and show what happened in it."""
+    outcome = quietly(seed, broken)
+    if as_json:
+        click.echo(json.dumps(outcome._asdict(), indent=2))
+        return bool(outcome.problem)
+    for line in outcome.log:
+        click.echo(f"  {line}")
+    click.echo(
+        f"seed {seed}: {outcome.answered} of {outcome.operations} operations answered "
+        f"in {outcome.virtual_s:.1f} virtual seconds"
+    )
+    click.echo(f"trace {outcome.trace_hash}")
+    click.echo(outcome.problem or "every promise held")
+    return bool(outcome.problem)
+
+
+def many(first: int, count: int, broken: frozenset[str], *, as_json: bool) -> int:
+    """Run seeds on all cores and report those that broke a promise."""
+    began = time.monotonic()
+    bad: list[Outcome] = []
+    done = operations = 0
+    for outcome in outcomes(first, count, broken):
+        done += 1
+        operations += outcome.operations
+        if outcome.problem:
+            bad.append(outcome)
+            if not as_json:
+                click.echo(f"seed {outcome.seed}: {outcome.problem}")
+        if not as_json and sys.stderr.isatty():
+            click.echo(f"\r{done}/{count} seeds, {len(bad)} bad", nl=False, err=True)
+    seconds = time.monotonic() - began
+    if as_json:
+        report = {"seeds": done, "operations": operations, "seconds": seconds}
+        click.echo(json.dumps({**report, "bad": [o._asdict() for o in bad]}, indent=2))
+    else:
+        click.echo(f"{done} seeds, {operations} operations, {seconds:.0f} s")
+        what = "1 seed" if len(bad) == 1 else f"{len(bad)} seeds"
+        click.echo(f"{what} broke a promise" if bad else "every promise held")
+        if bad:
+            click.echo(f"replay one with: {replay_command(bad[0].seed, broken)}")
+    return bool(bad)
+
+
+def replay_command(seed: int, broken: frozenset[str]) -> str:
+    """What runs the same history again: the rules that were left out belong to it."""
+    return " ".join([f"ringstack sim --seed {seed}", *(f"--mutant {name}" for name in broken)])
+
+
+def quietly(seed: int, broken: frozenset[str]) -> Outcome:
+    """Run a seed without what its processes would log of their faults."""
+    logging.getLogger("ringstack").setLevel(logging.CRITICAL + 1)
+    return run_seed(seed, broken=broken)
+
+
+def outcomes(first: int, count: int, broken: frozenset[str]) -> Generator[Outcome, None, None]:
+    """Outcomes in the order of their seeds. Ctrl-C is this process's alone, which ends the others in the middle of theirs."""
+    deaf = (signal.SIGINT, signal.SIG_IGN)
+    with ProcessPoolExecutor(os.cpu_count(), initializer=signal.signal, initargs=deaf) as pool:
+        try:
+            due = deque(pool.submit(quietly, seed, broken) for seed in range(first, first + count))
+            while due:
+                yield due.popleft().result()
+        except BaseException:
+            for worker in multiprocessing.active_children():
+                worker.kill()  # it has inherited a handler for SIGTERM
+            raise
