@@ -8,7 +8,7 @@ from collections.abc import Coroutine
 from typing import Any
 
 from core.errors import RingstackError
-from sim import keepers
+from sim import versioning_clients
 from sim.cluster import SimCluster
 from sim.workload import ACCOUNT, OPERATION_TIMEOUT_S
 from store.cluster_store import ClusterStore
@@ -22,7 +22,7 @@ class Mover:
 
     def __init__(self, cluster: SimCluster, keys: list[ObjectName], *, kept: bool) -> None:
         self._cluster = cluster
-        self._keys = [*keys, *(keepers.KEYS * 2 if kept else ())]
+        self._keys = [*keys, *(versioning_clients.KEYS * 2 if kept else ())]
         self._rng = cluster.fork_rng()
         self.moved_count = 0
 
@@ -52,8 +52,10 @@ class Mover:
     async def _move(self, store: ClusterStore, key: ObjectName) -> None:
         policy = self._rng.choice(self._cluster.epoch.policies).name
         version_id = None
-        if key.container == keepers.CONTAINER:
-            page = await store.list_versions(ACCOUNT, keepers.CONTAINER, ListQuery(prefix=key.name))
+        if key.container == versioning_clients.CONTAINER:
+            page = await store.list_versions(
+                ACCOUNT, versioning_clients.CONTAINER, ListQuery(prefix=key.name)
+            )
             found = [row.summary.version_id for row in page.rows if row.summary is not None]
             version_id = self._rng.choice(found) if found else None
         change = {STORAGE_CLASS: policy}

@@ -25,7 +25,7 @@ from objectd.device import Device
 from objectd.index import rows
 from ring.draft import COPIES
 from sim import history as h
-from sim import keepers, linear, versions
+from sim import linearizability, versioning_clients, versions
 from sim.cluster import SimCluster
 from sim.faults import Faults, loses_records, swarm
 from sim.history import History, Operation
@@ -102,7 +102,9 @@ def _run_seed(seed: int, broken: frozenset[str], faults: Faults | None, *, movin
             broken=broken,
         )
         uploads = 0 if seed % UPLOADS_EVERY else UPLOADS
-        keeper_count = keepers.CLIENTS if seed % VERSIONS_EVERY == VERSIONS_EVERY - 1 else 0
+        keeper_count = (
+            versioning_clients.CLIENTS if seed % VERSIONS_EVERY == VERSIONS_EVERY - 1 else 0
+        )
         live = _live(cluster, history, log, uploads, kept, keeper_count, moving=moving)
         loop.run_until_complete(live)
     except Wrong as wrong:
@@ -163,14 +165,14 @@ async def _live(
     if uploads:
         work.append(Uploader(cluster, history, keys).run(uploads))
     if keeper_count:
-        room = (ACCOUNT, keepers.CONTAINER)
+        room = (ACCOUNT, versioning_clients.CONTAINER)
         await _until_done(partial(store.create_container, *room, policy=None, change={}))
         await _until_done(store.time.now_us)  # no clock leaps before anybody knows the time
         work += [
-            keepers.Keeper(cluster, kept, f"v{number}").run(enables=not number)
+            versioning_clients.Keeper(cluster, kept, f"v{number}").run(enables=not number)
             for number in range(keeper_count)
         ]
-        work.append(keepers.Tidier(cluster).run(keepers.OPERATIONS))
+        work.append(versioning_clients.Tidier(cluster).run(versioning_clients.OPERATIONS))
     if moving and not loses_records(cluster.faults):
         work.append(Mover(cluster, keys, kept=bool(keeper_count)).run())
     await asyncio.gather(*work)
@@ -186,7 +188,7 @@ async def _live(
     if keeper_count:
         store = cluster.proxies[-1].store
         assert store is not None
-        await _until_done(partial(keepers.final_look, store, kept, cluster))
+        await _until_done(partial(versioning_clients.final_look, store, kept, cluster))
 
 
 async def _until_done(act: Callable[[], Awaitable[object]]) -> None:
@@ -334,14 +336,14 @@ def _judge(history: History, loop: SimLoop, cluster: SimCluster) -> str:
         return f"kept: {cluster.forgotten[0]}"
     if loop.failures:
         return f"crash: {loop.failures[0]}"
-    verdict = linear.check(history.by_key().items())
+    verdict = linearizability.check(history.by_key().items())
     if verdict.operation is not None:
         return f"linear: {verdict.key} cannot place {verdict.operation}"
     return "linear: undecided" if verdict.undecided else ""
 
 
 def _judge_versions(kept: History) -> str:
-    verdict = linear.check(kept.by_key().items(), versions.apply)
+    verdict = linearizability.check(kept.by_key().items(), versions.apply)
     if verdict.operation is not None:
         return f"versions: {verdict.key} cannot place {verdict.operation}"
     return "versions: undecided" if verdict.undecided else ""

@@ -23,9 +23,9 @@ from objectd.placement import Placement
 from objectd.rollback_marker import Noted, doubt_older_copy, noted_of
 from objectd.rpc.server import ObjectServer
 from ring.epoch import Epoch
-from sim.broken_parts import BROKEN_ACCEPTORS, BROKEN_DEVICES
 from sim.disk import Platter, SimDisk
 from sim.env import SimEnv
+from sim.mutant_classes import BROKEN_ACCEPTORS, BROKEN_DEVICES
 
 if TYPE_CHECKING:
     from sim.cluster import SimCluster

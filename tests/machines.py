@@ -15,7 +15,7 @@ from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace
 from networkd.agent.netns import within
-from sim.live_network import Network
+from sim.chaos.network import Network
 from tests import installing
 from tests.running_cloud import RunningCloud, kill
 

@@ -39,8 +39,8 @@ def block_crash(*, seed: int, points: int | None, steps: int, broken: str, as_js
     A random workload (writes, flushes, snapshots, clones, take-overs, collections, deletions) is recorded in
     virtual time; then everything is stopped at each moment, with any of what was in flight having landed or not.
     """
-    from sim.block_crash import MUTANTS
-    from sim.block_crash import check as crash
+    from sim.block.crash import MUTANTS
+    from sim.block.crash import check as crash
 
     if broken and broken not in MUTANTS:
         raise click.UsageError(f"--without is one of {', '.join(MUTANTS)}")

@@ -26,15 +26,16 @@ from cli.testing.check_cloud import cloud
 from cli.testing.check_plane import plane
 from core.installation import Installation
 from sim import history as h
-from sim import linear as judge
-from sim import live_versions, versions
+from sim import linearizability as judge
+from sim import versions
+from sim.chaos import versions as live_versions
+from sim.chaos.faults import KINDS as TROUBLE_KINDS
+from sim.chaos.nemesis import KINDS, PARTITION, LiveNemesis, Partition
+from sim.chaos.workload import CONTAINER, Endpoints, LiveClient
 from sim.history import History
-from sim.live_nemesis import KINDS, PARTITION, LiveNemesis, Partition
-from sim.live_trouble import KINDS as TROUBLE_KINDS
-from sim.live_workload import CONTAINER, Endpoints, LiveClient
 
 if TYPE_CHECKING:
-    from sim.live_cluster import LiveCluster
+    from sim.chaos.cluster import LiveCluster
 
 
 @click.group()
@@ -201,17 +202,17 @@ def durable(
     as_json: bool,
 ) -> None:
     """Is nothing lost while nodes, networks and disks fail? Several nodes, one trouble after the other."""
-    from sim import live_check
-    from sim.live_trouble import TROUBLES
+    from sim.chaos import durability
+    from sim.chaos.faults import TROUBLES
 
-    wanted = live_check.Wanted(
+    wanted = durability.Wanted(
         objects, seed, hold_s=hold_s, window_s=window_s, whole_s=whole_s, rate=rate
     )
     troubles = [trouble for trouble in TROUBLES if trouble.kind in nemesis]
     with live_cluster(nodes, zones, keep=keep, quiet=as_json) as (cluster, say):
-        say(live_check.HEADER)
-        results = asyncio.run(live_check.Check(cluster, wanted, say).run(troubles))
-    finish([result.good for result in results], live_check.to_json(results) if as_json else "")
+        say(durability.HEADER)
+        results = asyncio.run(durability.Check(cluster, wanted, say).run(troubles))
+    finish([result.good for result in results], durability.to_json(results) if as_json else "")
 
 
 @check.command()
@@ -253,8 +254,8 @@ def rebalance(
     as_json: bool,
 ) -> None:
     """Does data move as planned and foretold, without clients noticing, through pauses and kills?"""
-    from sim import live_rebalance
-    from sim.live_check import Wanted
+    from sim.chaos import rebalance as live_rebalance
+    from sim.chaos.durability import Wanted
 
     wanted = Wanted(objects, seed, hold_s=hold_s, whole_s=whole_s, rate=rate)
     with live_cluster(nodes, zones, keep=keep, quiet=as_json) as (cluster, say):
@@ -268,7 +269,7 @@ def live_cluster(
     nodes: int, zones: int, *, keep: bool, quiet: bool, directory: Path | None = None
 ) -> Iterator[tuple[LiveCluster, Callable[[str], None]]]:
     """A cluster of several nodes for as long as this lasts, and where its progress is told."""
-    from sim.live_cluster import LiveCluster
+    from sim.chaos.cluster import LiveCluster
 
     directory = directory or Path(tempfile.mkdtemp(prefix="ringstack-check-"))
     cluster = LiveCluster(directory, nodes=nodes, zones=zones)

@@ -27,10 +27,10 @@ from core.installation import CONFIG, SECRETS, Installation
 from core.real import FAULTS_FILE, FaultsWanted
 from core.runtime.parent_death import PARENT
 from core.sql.database import Database
-from sim.live_nemesis import KILL, PAUSE, LiveNemesis
+from sim.chaos.nemesis import KILL, PAUSE, LiveNemesis
 
 if TYPE_CHECKING:
-    from sim.live_plane import LiveStage
+    from sim.chaos.control_plane import LiveStage
 
 REST_S = 30.0  # within which everything must have ended once nobody is killed any more
 AHEAD_S = 60.0
@@ -195,7 +195,7 @@ def beside(first: Installation, data: Path) -> Installation:
 
 async def endure(clouds: list[Installation], wanted: Wanted, *, logged: bool) -> Verdict:
     """Furnish the cloud, let users work, and judge what is left."""
-    from sim.live_plane import KEPT, LivePlace, LiveStage, Told
+    from sim.chaos.control_plane import KEPT, LivePlace, LiveStage, Told
 
     def say(line: str) -> None:
         if logged:

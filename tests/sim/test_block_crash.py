@@ -6,8 +6,8 @@ import logging
 
 import pytest
 
-from sim.block_crash import MUTANTS, SMALL, check, record
-from sim.block_work import FAMILIES
+from sim.block.crash import MUTANTS, SMALL, check, record
+from sim.block.workload import FAMILIES
 
 
 @pytest.fixture(autouse=True)

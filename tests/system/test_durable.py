@@ -8,7 +8,7 @@ import subprocess
 
 import pytest
 
-from sim.live_network import NAMESPACES, PREFIX
+from sim.chaos.network import NAMESPACES, PREFIX
 from tests.running_cloud import BIN
 
 pytestmark = pytest.mark.slow

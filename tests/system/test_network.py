@@ -11,8 +11,8 @@ import pytest
 
 from core.errors import Refused
 from networkd.agent.netns import tool
-from sim import live_network
-from sim.live_network import NAMESPACES, PREFIX, Network
+from sim.chaos import network as live_network
+from sim.chaos.network import NAMESPACES, PREFIX, Network
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,7 @@ import pytest
 
 from core.installation import Installation
 from core.real import RealEnv
-from sim.block_model import content_of
+from sim.block.model import content_of
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from tests.running_cloud import RunningCloud, kill

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from core.installation import Installation
 from core.real import RealEnv
-from sim.block_model import block_data
+from sim.block.model import block_data
 from store.cluster_store import ClusterStore
 from store.connect import connect
 from volume.contract import BLOCK_BYTES, Fenced

@@ -13,7 +13,7 @@ from blockd.db import job_queue
 from blockd.jobs.snapshots import delete as delete_snapshot
 from core.errors import NotFound, Unavailable
 from core.sql import rows
-from sim.block_world import CrashObjects
+from sim.block.crash_store import CrashObjects
 from tests.block_site import BlockSite
 from volume.context import site_of
 from volume.contract import BLOCK_STORAGE

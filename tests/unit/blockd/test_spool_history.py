@@ -22,8 +22,8 @@ import pytest
 from blockd.agent.spool import Record, Spool, SpooledDisk, resume
 from core.env import Buffer
 from core.errors import Full, RingstackError, Unavailable
-from sim.block_crash import SMALL, in_virtual_time
-from sim.block_world import CrashObjects, Point, World
+from sim.block.crash import SMALL, in_virtual_time
+from sim.block.crash_store import CrashObjects, Point, World
 from sim.env import SimEnv
 from volume.context import site_of
 from volume.contract import Attachment, Taken

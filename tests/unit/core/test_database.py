@@ -14,7 +14,7 @@ from core.errors import Full, Unavailable
 from core.sql import rows
 from core.sql.clock import Clock
 from core.sql.database import SERVER_US, Changes, Connection, Database, changed, migrate
-from sim.block_crash import in_virtual_time
+from sim.block.crash import in_virtual_time
 from sim.env import SimEnv
 from tests.databases import opened
 from tests.postgres import PostgresServer

@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 
 from sim import history as h
 from sim.history import Operation
-from sim.linear import apply, check_key
+from sim.linearizability import apply, check_key
 
 
 def op(  # one operation in a line

@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from core.real import RealEnv
-from sim.block_space import amplification
+from sim.block.write_amplification import amplification
 from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
 from volume.block_address import place_of

@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 
 from core.errors import Bug, Corrupt, Full, Unavailable, UnknownOutcome
-from sim.block_crash import SMALL, in_virtual_time
-from sim.block_world import CrashObjects
+from sim.block.crash import SMALL, in_virtual_time
+from sim.block.crash_store import CrashObjects
 from sim.env import SimEnv
 from volume.context import site_of
 from volume.contract import BLOCK_BYTES, Fenced, Taken

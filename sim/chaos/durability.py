@@ -20,12 +20,12 @@ import msgspec
 
 from bench.client import S3Client
 from core.errors import RingstackError, Unavailable
-from sim import linear as judge
+from sim import linearizability as judge
+from sim.chaos.cluster import Health, LiveCluster
+from sim.chaos.faults import Trouble
+from sim.chaos.load import BUCKETS, Load, Tally
+from sim.chaos.workload import CONTAINER, Endpoints, LiveClient
 from sim.history import History
-from sim.live_cluster import Health, LiveCluster
-from sim.live_load import BUCKETS, Load, Tally
-from sim.live_trouble import Trouble
-from sim.live_workload import CONTAINER, Endpoints, LiveClient
 
 POLL_S = 2.0
 QUIET_S = 0.5

@@ -14,8 +14,8 @@ from dataclasses import dataclass, field
 
 from bench.client import Answer, Failed, S3Client
 from sim import ledger
+from sim.chaos.workload import Endpoints
 from sim.ledger import ABSENT, Entry
-from sim.live_workload import Endpoints
 
 ATTEMPT_S = 2.0
 ATTEMPT_BYTES_S = 2_000_000  # larger bodies get more time

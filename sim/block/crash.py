@@ -1,6 +1,6 @@
 """Crash everything at every moment of a recorded workload on volumes, recover, compare with the model.
 
-`check(seed, ...)` records a workload (`sim.block_work`) on objects in memory in virtual time. Then, for each point and
+`check(seed, ...)` records a workload (`sim.block.workload`) on objects in memory in virtual time. Then, for each point and
 for subsets of the changes in flight, a new library recovers from what is stored: every volume must be a state that its
 history allows, every snapshot must read what it always did, and life must go on: a write, a collection of garbage,
 another attachment. Rules can be left out (`broken`) to see that it is noticed.
@@ -16,9 +16,9 @@ import msgspec
 import numpy as np
 
 from core.errors import NotFound, RingstackError
-from sim.block_model import Allowed, Content, Expected, block_data, content_of
-from sim.block_work import STEPS, Workload, perform
-from sim.block_world import CrashObjects, Point, World
+from sim.block.crash_store import CrashObjects, Point, World
+from sim.block.model import Allowed, Content, Expected, block_data, content_of
+from sim.block.workload import STEPS, Workload, perform
 from sim.env import SimEnv
 from sim.loop import SimLoop
 from volume.context import site_of

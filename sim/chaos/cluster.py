@@ -1,6 +1,6 @@
 """A whole cluster of several nodes on one machine, for fault tests: real daemons, real partitions.
 
-Every node is a network namespace with its own data directory, supervisor and addresses (`sim.live_node`).
+Every node is a network namespace with its own data directory, supervisor and addresses (`sim.chaos.node`).
 The first nodes are set up without daemons, as `up` and `node join` would; those that come later join over
 the network with the product's own command.
 """
@@ -31,8 +31,8 @@ from ring.draft import Draft
 from ring.policy import Policy
 from ring.settings import Settings
 from ring.store import RingStore
-from sim.live_network import Network
-from sim.live_node import API_PORT, OBJECT_PORT, LiveNode
+from sim.chaos.network import Network
+from sim.chaos.node import API_PORT, OBJECT_PORT, LiveNode
 from store.cluster import Cluster
 from store.repair.plan import piece_work, range_work
 from store.repair.tables import fetch_all

@@ -1,4 +1,4 @@
-"""A random workload on volumes, recorded for `sim.block_crash`: writes, flushes, snapshots, clones, take-overs, all of it."""
+"""A random workload on volumes, recorded for `sim.block.crash`: writes, flushes, snapshots, clones, take-overs, all of it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from collections.abc import Awaitable, Callable, Sequence
 import numpy as np
 
 from core.errors import Conflict, RingstackError, UnknownOutcome
-from sim.block_model import (
+from sim.block.model import (
     MAY,
     MUST,
     NOT,

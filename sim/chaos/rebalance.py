@@ -19,10 +19,10 @@ import msgspec
 from apid.operate.replication import Watch
 from core.errors import RingstackError, Unavailable
 from ring.store import RingStore
-from sim.live_check import Wanted, make_buckets
-from sim.live_cluster import LiveCluster
-from sim.live_load import Load, Tally
-from sim.live_node import LiveNode
+from sim.chaos.cluster import LiveCluster
+from sim.chaos.durability import Wanted, make_buckets
+from sim.chaos.load import Load, Tally
+from sim.chaos.node import LiveNode
 
 POLL_S = 0.5
 PAUSED_S = 4.0

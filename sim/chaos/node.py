@@ -19,8 +19,8 @@ from core.real import FAULTS_FILE, FaultsWanted, FaultyDisk
 from ring.device import Device
 from ring.local import devices_of
 from ring.store import RingStore
-from sim.live_network import Network, kill
-from sim.live_workload import Endpoints
+from sim.chaos.network import Network, kill
+from sim.chaos.workload import Endpoints
 
 OBJECT_PORT = 8080
 API_PORT = 5000

@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 from core.real import FaultyDisk
-from sim.live_cluster import LiveCluster
-from sim.live_node import LiveNode
+from sim.chaos.cluster import LiveCluster
+from sim.chaos.node import LiveNode
 
 CLOCK_SKEW_S = 300.0
 SLOW_S = 0.25

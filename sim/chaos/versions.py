@@ -1,6 +1,6 @@
 """Clients of a running cloud whose bucket keeps versions, locks some of them and has a lifecycle rule; they note what they see of all versions.
 
-`sim.versions` judges it. As in `sim.live_workload`, nothing is sent again behind the history's back, and a write without an answer, or with
+`sim.versions` judges it. As in `sim.chaos.workload`, nothing is sent again behind the history's back, and a write without an answer, or with
 one of 5xx, may take effect at any later time.
 """
 
@@ -17,8 +17,8 @@ from lxml import etree
 
 from bench.client import XML_NAMESPACE, Answer, Failed, S3Client, SwiftClient
 from sim import history as h
+from sim.chaos.workload import SIZES, TIMEOUT_S, Endpoints, log_in
 from sim.history import History, Operation
-from sim.live_workload import SIZES, TIMEOUT_S, Endpoints, log_in
 from sim.versions import ENABLE, LIST, LOCKED, MARKER, NEWER_KEPT, TAKE
 
 CONTAINER = "versions"

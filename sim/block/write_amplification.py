@@ -10,8 +10,8 @@ import random
 from collections.abc import Callable
 from typing import NamedTuple
 
-from sim.block_crash import in_virtual_time
-from sim.block_world import CrashObjects
+from sim.block.crash import in_virtual_time
+from sim.block.crash_store import CrashObjects
 from sim.env import SimEnv
 from volume.context import site_of
 from volume.contract import BLOCK_BYTES
