@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests.postgres import PostgresServer
-from tests.scheduling import ByFile
+from tests.support.postgres import PostgresServer
+from tests.support.xdist_scheduling import ByFile
 
 settings.register_profile(
     "ci", deadline=None, derandomize=True, suppress_health_check=[HealthCheck.too_slow]

@@ -22,7 +22,7 @@ from core.auth.token import seal
 from core.installation import Installation
 from core.real import RealEnv
 from tests.access.things import PLACE, THINGS
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 SERVICES = (
     *("alarming", "compute", "identity", "image", "network", "object", "operate", "orchestration"),

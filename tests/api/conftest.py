@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.running_cloud import RunningCloud, make_tree
+from tests.support.running_cloud import RunningCloud, make_tree
 
 
 @pytest.fixture(scope="session")

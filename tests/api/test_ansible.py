@@ -11,9 +11,9 @@ import pytest
 
 from cli.cloud import compute_prerequisites
 from cli.guest import image as guest_image
-from tests import installing
-from tests.machines import until
-from tests.running_cloud import RunningCloud
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud
+from tests.support.two_node_lab import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 ROOT = Path(__file__).parents[2]
@@ -24,7 +24,7 @@ PACKAGES = ("ansible==11.13.0", "openstacksdk==4.5.0")
 @pytest.fixture
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     """A cloud that runs guests."""
-    with installing.alone():
+    with tool_install.alone():
         compute_prerequisites.install()
         guest_image.install_tools()
     running = RunningCloud(tmp_path_factory.mktemp("ansible") / "data")
@@ -35,7 +35,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 def test_a_playbook_makes_and_removes_an_environment(cloud: RunningCloud) -> None:
     """The playbook of docs/clients.md as it stands; nothing of it is left."""
-    commands = installing.environment(VENV, *PACKAGES)
+    commands = tool_install.environment(VENV, *PACKAGES)
     directory = cloud.data.parent
     shutil.copy(ROOT / "docs" / "examples" / "environment.yml", directory)
     (directory / "clouds.yaml").write_text(cloud.command("env", "--format", "clouds.yaml"))

@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from tests import installing, tempest_run
-from tests.meter_site import MeterSite
-from tests.served_site import ServedSite
+from tests.support import tempest_run, tool_install
+from tests.support.served_harness import ServedSite
+from tests.support.telemetry_harness import MeterSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 VENV = Path(__file__).parents[2] / ".venv" / "aodh"
@@ -39,7 +39,7 @@ def served(tmp_path: Path) -> Iterator[ServedSite]:
 @pytest.fixture(scope="module")
 def tools() -> Path:
     """Where the suite and the client are."""
-    return installing.environment(VENV, *PACKAGES)
+    return tool_install.environment(VENV, *PACKAGES)
 
 
 def test_aodhs_live_suite(served: ServedSite, tools: Path, tmp_path: Path) -> None:

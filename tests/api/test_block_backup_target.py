@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.long
 

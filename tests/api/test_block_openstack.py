@@ -17,8 +17,8 @@ from keystoneauth1.exceptions import ClientException
 from openstack.connection import Connection
 from openstack.exceptions import HttpException, SDKException
 
-from tests import installing
-from tests.running_cloud import RunningCloud, kill
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud, kill
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]
 SETTLED = {"available", "error", "in-use"}
@@ -132,7 +132,7 @@ def test_the_command_line_does_a_days_work(blocks: RunningCloud) -> None:
 @pytest.mark.long
 def test_a_day_with_cinderclient(blocks: RunningCloud) -> None:
     """The same with python-cinderclient, and what only it reaches: types, quality of service, groups, transfers."""
-    program = installing.environment(CINDER, CLIENT) / "cinder"
+    program = tool_install.environment(CINDER, CLIENT) / "cinder"
 
     def run(*words: str) -> str:
         api = ("--os-volume-api-version", "3.70")

@@ -14,8 +14,8 @@ import boto3
 import pytest
 from boto3.s3.transfer import TransferConfig
 
-from tests import installing
-from tests.running_cloud import RunningCloud, differences
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud, differences
 from tests.system.swift import Swift
 
 PROGRAMS = Path(__file__).parent / "programs"
@@ -38,7 +38,7 @@ class Client:
     """MinIO's client with this cloud as `ring`."""
 
     def __init__(self, cloud: RunningCloud) -> None:
-        self._program = installing.go(HOME, MC)
+        self._program = tool_install.go(HOME, MC)
         env = cloud.env
         keys = f"{env['AWS_ACCESS_KEY_ID']}:{env['AWS_SECRET_ACCESS_KEY']}"
         cloud.env["MC_HOST_ring"] = env["AWS_ENDPOINT_URL"].replace("//", f"//{keys}@")
@@ -114,9 +114,9 @@ def test_the_sdk_for_javascript_knows_its_bucket(cloud: RunningCloud) -> None:
     """The same, with streams of unknown length, CORS and forms."""
     directory = HOME / "javascript"
     shutil.copytree(PROGRAMS / "javascript", directory, dirs_exist_ok=True)
-    with installing.alone():
+    with tool_install.alone():
         options = ("--no-package-lock", "--no-audit", "--no-fund", "--silent")
-        installing.run("npm", "install", "--prefix", directory, *options)
+        tool_install.run("npm", "install", "--prefix", directory, *options)
     cloud.run("node", directory / "bucket.mjs", "javascript-sdk")
 
 
@@ -154,7 +154,7 @@ def test_curl_stores_what_it_sends_when_it_offers_http2(
 def test_terraform_finds_a_bucket_as_it_left_it(cloud: RunningCloud, tmp_path: Path) -> None:
     """A second plan is empty, a changed one changes, and nothing is left behind."""
     program, provider = (
-        installing.go(HOME, one, GO_RELEASE) for one in (TERRAFORM, TERRAFORM_PROVIDER)
+        tool_install.go(HOME, one, GO_RELEASE) for one in (TERRAFORM, TERRAFORM_PROVIDER)
     )
     shutil.copy(PROGRAMS / "bucket.tf", tmp_path)
     cloud.env["TF_VAR_endpoint"] = cloud.env["AWS_ENDPOINT_URL"]
@@ -243,7 +243,7 @@ def test_s3fs_shows_a_bucket_as_files(cloud: RunningCloud, tmp_path: Path) -> No
     """A tree is copied, renamed, changed in place and removed."""
     if not Path("/dev/fuse").exists():
         pytest.skip("no /dev/fuse on this machine")
-    installing.debian(lambda: set() if shutil.which("s3fs") else {"s3fs"})
+    tool_install.debian(lambda: set() if shutil.which("s3fs") else {"s3fs"})
     cloud.run("aws", "s3", "mb", "s3://mounted")
     place = tmp_path / "place"
     place.mkdir()
@@ -272,7 +272,7 @@ def test_s3fs_shows_a_bucket_as_files(cloud: RunningCloud, tmp_path: Path) -> No
 
 def test_a_thief_of_keys_cannot_destroy_locked_backups(cloud: RunningCloud, tmp_path: Path) -> None:
     """restic in a bucket that locks: what was deleted is there as it was."""
-    installing.debian(lambda: set() if shutil.which("restic") else {"restic"})
+    tool_install.debian(lambda: set() if shutil.which("restic") else {"restic"})
     bucket = ("--bucket", "backups")
     cloud.run("aws", "s3api", "create-bucket", *bucket, "--object-lock-enabled-for-bucket")
     lock = {

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests import installing
-from tests.running_cloud import Killer, RunningCloud, differences
+from tests.support import tool_install
+from tests.support.running_cloud import Killer, RunningCloud, differences
 
 pytestmark = pytest.mark.slow
 
@@ -144,7 +144,7 @@ def test_the_swift_client_uploads_a_tree(
 
 def restic() -> str:
     """Path of restic, installed from Debian when it is missing."""
-    installing.debian(lambda: set() if shutil.which("restic") else {"restic"})
+    tool_install.debian(lambda: set() if shutil.which("restic") else {"restic"})
     found = shutil.which("restic")
     assert found is not None
     return found

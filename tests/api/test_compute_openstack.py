@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from tests.api.test_tempest_compute import made, memory_hosts
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 SDK = """
 import json, openstack

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests import nbd_tools
-from tests.doc_page import run_page
-from tests.running_cloud import RunningCloud
+from tests.support import nbd_tools
+from tests.support.doc_page import run_page
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.slow
 

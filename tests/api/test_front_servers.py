@@ -21,9 +21,9 @@ from websockets.asyncio.client import connect
 from cli.cloud import self_signed
 from cli.cloud.up import free_port
 from core.installation import Installation
-from tests import installing
-from tests.machines import until
-from tests.running_cloud import RunningCloud, differences, make_tree
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud, differences, make_tree
+from tests.support.two_node_lab import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 PAGE = Path(__file__).parents[2] / "docs" / "https.md"
@@ -131,7 +131,7 @@ def odd_tree(tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.mark.parametrize("server", ["nginx", "caddy", "haproxy"])
 def test_tools_work_through(server: str, front: Front, odd_tree: Path, tmp_path: Path) -> None:
     """Objects by both APIs, a signed link, OpenStack's commands; and no answer tells an address of the inside."""
-    installing.debian(lambda: set() if shutil.which(server) else {server})
+    tool_install.debian(lambda: set() if shutil.which(server) else {server})
     bucket = f"through-{server}"
     with front.behind(server) as cloud:
         cloud.run("aws", "s3", "mb", f"s3://{bucket}")

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 DENIED = "AccessDenied"
 WITHIN_S = 5.0  # a few commands

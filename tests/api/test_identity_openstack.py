@@ -22,7 +22,7 @@ from keystoneauth1 import exceptions
 from keystoneauth1.identity import v3
 from keystoneauth1.session import Session
 
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 PASSWORD = "Some-Password-1"
 # One process for all commands, because starting the client takes longer than what it does.

@@ -12,7 +12,7 @@ import requests
 from botocore.config import Config
 from botocore.exceptions import ClientError
 
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 REVOKED_WITHIN_S = 1.0
 

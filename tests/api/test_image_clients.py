@@ -16,8 +16,8 @@ import openstack
 import pytest
 from openstack.connection import Connection
 
-from tests import disk_images, installing
-from tests.running_cloud import RunningCloud
+from tests.support import disk_images, tool_install
+from tests.support.running_cloud import RunningCloud
 
 ROOT = Path(__file__).parents[2]
 GLANCE = ROOT / ".venv" / "glance"
@@ -97,7 +97,7 @@ def test_a_day_with_openstacksdk(cloud: RunningCloud, tmp_path: Path) -> None:
 @pytest.fixture(scope="module")
 def glance() -> Path:
     """The command of python-glanceclient, in a virtual environment of its own."""
-    return installing.environment(GLANCE, CLIENT) / "glance"
+    return tool_install.environment(GLANCE, CLIENT) / "glance"
 
 
 @pytest.mark.slow

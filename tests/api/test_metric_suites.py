@@ -11,9 +11,9 @@ import pytest
 from core.api.server import ApiServer
 from core.sql import rows
 from meterd import tables
-from tests import installing
-from tests.gnocchi_site import GnocchiSite, gabbi
-from tests.meter_site import MeterSite
+from tests.support import tool_install
+from tests.support.gnocchi_harness import GnocchiSite, gabbi
+from tests.support.telemetry_harness import MeterSite
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 VENV = Path(__file__).parents[2] / ".venv" / "metric"
@@ -69,7 +69,7 @@ OTHERWISE = {
 @pytest.fixture(scope="module")
 def tools() -> Path:
     """Where gabbi and the tests are."""
-    return installing.environment(VENV, *PACKAGES)
+    return tool_install.environment(VENV, *PACKAGES)
 
 
 def test_openstacks_live_tests(tools: Path, tmp_path: Path) -> None:

@@ -15,8 +15,8 @@ from keystoneauth1.exceptions import ClientException
 from openstack.connection import Connection
 from openstack.exceptions import ConflictException, HttpException, SDKException
 
-from tests.network_host import ReportingHost
-from tests.running_cloud import RunningCloud
+from tests.support.network_host import ReportingHost
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]
 SETTLE_S = 30.0

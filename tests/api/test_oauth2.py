@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from tests.running_cloud import BIN, RunningCloud
+from tests.support.running_cloud import BIN, RunningCloud
 
 # A log-in by keystoneauth, then a request with the headers that it gives.
 BEARER = """

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests import installing
-from tests.running_cloud import RunningCloud
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 VENV = Path(__file__).parents[2] / ".venv" / "heat"
@@ -39,7 +39,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 @pytest.fixture(scope="module")
 def tools() -> Path:
     """Where Heat's client and tests are."""
-    return installing.environment(VENV, *PACKAGES, "python-openstackclient")
+    return tool_install.environment(VENV, *PACKAGES, "python-openstackclient")
 
 
 def test_heats_own_api_tests(cloud: RunningCloud, tools: Path) -> None:

@@ -18,9 +18,9 @@ from urllib.parse import urlencode
 
 import pytest
 
-from tests import installing
-from tests.meter_site import MeterSite
-from tests.remote_write import encoded
+from tests.support import tool_install
+from tests.support.remote_write import encoded
+from tests.support.telemetry_harness import MeterSite
 
 pytestmark = pytest.mark.slow
 START_S = 1_767_225_600  # 2026-01-01
@@ -232,7 +232,7 @@ class Judge:
 
 @pytest.fixture(scope="module")
 def judge(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Judge]:
-    installing.debian(lambda: set() if which("prometheus") else {"prometheus"})
+    tool_install.debian(lambda: set() if which("prometheus") else {"prometheus"})
     made = Judge(tmp_path_factory.mktemp("prometheus"))
     made.wait()
     assert made.ask("/api/v1/write", encoded(data()), HEADERS)[0] == 204

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests import installing
-from tests.running_cloud import RunningCloud
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 
@@ -34,16 +34,16 @@ def suite(tools: Path) -> Path:
     """The library's sources, which have its tests."""
     found = HOME / f"moto-{VERSION}"
     if not found.exists():
-        with installing.alone():
+        with tool_install.alone():
             sources = ("--no-deps", "--no-binary", "moto", f"moto=={VERSION}")
-            installing.run(tools / "pip", "download", "--quiet", *sources, "--dest", HOME)
-            installing.run("tar", "-xzf", HOME / f"moto-{VERSION}.tar.gz", "-C", HOME)
+            tool_install.run(tools / "pip", "download", "--quiet", *sources, "--dest", HOME)
+            tool_install.run("tar", "-xzf", HOME / f"moto-{VERSION}.tar.gz", "-C", HOME)
     return found
 
 
 def test_answers_are_those_of_amazon(cloud: RunningCloud) -> None:
     """Codes, messages and fields, but where a cloud of one's own differs on purpose."""
-    tools = installing.environment(HOME / "tools", *PACKAGES)
+    tools = tool_install.environment(HOME / "tools", *PACKAGES)
     command = [
         *(tools / "python", "-m", "pytest", "-q", "--color=no", "-rf", "--tb=line"),
         *("-p", "no:cacheprovider", "-m", "aws_verified", "-k", f"not ({MISSING})"),

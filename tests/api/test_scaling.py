@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 
 from cli.guest import image as guest_image
-from tests import tempest_run
 from tests.api.test_aodh import tools
-from tests.running_cloud import RunningCloud
+from tests.support import tempest_run
+from tests.support.running_cloud import RunningCloud
 
 __all__ = ["tools"]
 pytestmark = [pytest.mark.slow, pytest.mark.long]

@@ -12,11 +12,11 @@ import boto3
 import pytest
 from botocore.exceptions import ClientError, WaiterError
 
-from tests import installing
 from tests.api import test_ansible
 from tests.api.test_block_openstack import connection_of
 from tests.api.test_orchestration import TEMPLATE, cloud, tools
-from tests.running_cloud import RunningCloud
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud
 
 __all__ = ["cloud", "tools"]
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -40,7 +40,7 @@ def test_the_functional_tests_of_heats_client(cloud: RunningCloud, tools: Path) 
 )
 def test_terraform_finds_a_stack_as_it_left_it(cloud: RunningCloud, tmp_path: Path) -> None:
     """A second plan is empty, a changed one changes, one that was forgotten is imported, and nothing is left behind."""
-    (tmp_path / "terraform-provider-openstack").symlink_to(installing.go(HOME, PROVIDER))
+    (tmp_path / "terraform-provider-openstack").symlink_to(tool_install.go(HOME, PROVIDER))
     own = f'"terraform-provider-openstack/openstack" = "{tmp_path}"'
     (tmp_path / "rc").write_text(f"provider_installation {{\ndev_overrides {{\n{own}\n}}\n}}\n")
     shutil.copy(PROGRAMS / "stack.tf", tmp_path)
@@ -68,7 +68,7 @@ def test_terraform_finds_a_stack_as_it_left_it(cloud: RunningCloud, tmp_path: Pa
 
 def test_ansible_makes_changes_and_removes_a_stack(cloud: RunningCloud, tmp_path: Path) -> None:
     """The playbook judges what it is told."""
-    commands = installing.environment(test_ansible.VENV, *test_ansible.PACKAGES)
+    commands = tool_install.environment(test_ansible.VENV, *test_ansible.PACKAGES)
     (tmp_path / "stack.yaml").write_text(TEMPLATE)
     shutil.copy(PROGRAMS / "stack.yml", tmp_path)
     here = (

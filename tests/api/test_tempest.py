@@ -15,8 +15,8 @@ import msgspec
 import pytest
 
 from authd.settings import FILE
-from tests import tempest_run
-from tests.running_cloud import RunningCloud
+from tests.support import tempest_run
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.long
 TEST_COUNT_MIN = 130

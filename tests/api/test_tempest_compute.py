@@ -17,8 +17,8 @@ from pathlib import Path
 
 import pytest
 
-from tests import tempest_run
-from tests.running_cloud import RunningCloud
+from tests.support import tempest_run
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.long
 PART = (

@@ -17,9 +17,9 @@ from pathlib import Path
 import pytest
 
 from imaged.settings import FILE
-from tests import disk_images, tempest_run
-from tests.running_cloud import RunningCloud
-from tests.web_server import WebServer
+from tests.support import disk_images, tempest_run
+from tests.support.running_cloud import RunningCloud
+from tests.support.web_server import WebServer
 
 TEST_COUNT_MIN = 53
 LIST_COUNT_MIN = 17

@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from tests import tempest_run
-from tests.network_host import ReportingHost
-from tests.running_cloud import RunningCloud
+from tests.support import tempest_run
+from tests.support.network_host import ReportingHost
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.long
 TEST_COUNT_MIN = 235

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests import tempest_run
-from tests.running_cloud import RunningCloud
+from tests.support import tempest_run
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 TEST_COUNT_MIN = 120

@@ -15,8 +15,8 @@ from pathlib import Path
 import pytest
 
 from cli.guest import image as guest_image
-from tests import tempest_run
-from tests.machines import Machines, until
+from tests.support import tempest_run
+from tests.support.two_node_lab import Machines, until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 TIMEOUT_S = 3600

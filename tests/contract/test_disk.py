@@ -18,8 +18,8 @@ from core.env import Disk, File
 from core.real import SMALL_COUNT, RealDisk, write_durably
 from sim.disk import Platter, SimDisk
 from sim.faults import quiet
-from tests.small_disk import fill, small_disk
-from tests.virtual import run as run_virtually
+from tests.support.small_disk import fill, small_disk
+from tests.support.virtual_time import run as run_virtually
 
 Work = Callable[[Disk], Coroutine[Any, Any, Any]]
 

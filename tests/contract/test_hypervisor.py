@@ -37,7 +37,7 @@ from computed.contract import (
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from core.real import RealEnv
 from core.runtime import netns
-from tests import installing, nbd_tools
+from tests.support import nbd_tools, tool_install
 
 CAPACITY = Capacity(2, 2048, 10, "QEMU", 0, "host-1")
 SERVER = "0b6a8f1e-0000-4000-8000-00000000f001"
@@ -56,7 +56,7 @@ async def in_memory(root: Path) -> AsyncIterator[Hypervisor]:
 @asynccontextmanager
 async def by_libvirt(root: Path) -> AsyncIterator[Hypervisor]:
     """A libvirtd of this test's own, in a namespace with one tap."""
-    with installing.alone():
+    with tool_install.alone():
         compute_prerequisites.install()
     nbd_tools.install("qemu-img")
     name = f"rs-t{uuid.uuid4().hex[:8]}"

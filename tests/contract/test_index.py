@@ -17,7 +17,7 @@ from objectd.index import rows
 from objectd.index.interface import FORMAT, Index
 from objectd.index.lmdb import CLEAN, LEFT, STARTS, LmdbIndex
 from objectd.index.memory import MemoryIndex
-from tests.small_disk import fill, small_disk
+from tests.support.small_disk import fill, small_disk
 
 BRANCH = 1  # a page of an LMDB file that points to others
 

@@ -24,9 +24,9 @@ from meterd.points import MemoryPoints, Points
 from meterd.rpc import Calls
 from meterd.store.batches import RingBatches
 from meterd.store.points import RingPoints
-from tests.identity_site import MovableEnv
-from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
+from tests.support.identity_harness import MovableEnv
+from tests.support.local_cluster import POLICIES
 
 A, B = "a0000000-0000-4000-8000-000000000000", "b0000000-0000-4000-8000-000000000000"
 KEY = b"k" * 32

@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import IMAGE, ComputeSite
-from tests.identity_site import IdentitySite
-from tests.image_site import ImageSite
-from tests.network_site import NetworkSite
-from tests.noise import Noise
+from tests.support.api_fuzzer import Noise
+from tests.support.compute_harness import IMAGE, ComputeSite
+from tests.support.identity_harness import IdentitySite
+from tests.support.image_harness import ImageSite
+from tests.support.network_harness import NetworkSite
 
 REQUESTS = 250
 PATCH = {"content-type": "application/openstack-images-v2.1-json-patch"}

@@ -15,9 +15,9 @@ from core.errors import Refused
 from meterd.contract import Incoming
 from meterd.points import MemoryPoints, Points
 from meterd.store.points import RingPoints
-from tests.identity_site import MovableEnv
-from tests.local_cluster import POLICIES, LocalCluster
 from tests.model.memory_store import MemoryStore
+from tests.support.identity_harness import MovableEnv
+from tests.support.local_cluster import POLICIES, LocalCluster
 
 A, B, C = (f"{letter * 8}-0000-4000-8000-{letter * 12}" for letter in "abc")
 DAY_S = 86_400

@@ -29,9 +29,9 @@ from store.record import (
     ObjectRecord,
     PartMark,
 )
-from tests.encrypted import Judged, encrypted
-from tests.local_cluster import POLICIES, LocalCluster
 from tests.model.memory_store import MemoryStore, select
+from tests.support.encrypted_store import Judged, encrypted
+from tests.support.local_cluster import POLICIES, LocalCluster
 
 Work = Callable[[Store], Awaitable[Any]]
 OnStore = Callable[[Work], Any]

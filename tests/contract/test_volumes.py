@@ -12,8 +12,8 @@ import pytest
 
 from core.errors import Conflict, NotFound, Refused
 from core.real import RealEnv
-from tests.local_cluster import POLICIES, LocalCluster
 from tests.model.memory_store import MemoryStore
+from tests.support.local_cluster import POLICIES, LocalCluster
 from volume.contract import BLOCK_BYTES, SIZE_MAX, Disk, Extent, Fenced, Overtaken, Volumes
 from volume.keys import MemoryKeys
 from volume.manager import volumes_on

@@ -10,8 +10,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from tests import installing
-from tests.running_cloud import RunningCloud
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud
 
 PACKAGES = ("playwright==1.66.1", "axe-playwright-python==0.1.8")
 VIOLATIONS = """addEventListener("securitypolicyviolation", (event) =>
@@ -21,8 +21,8 @@ VIOLATIONS = """addEventListener("securitypolicyviolation", (event) =>
 @contextlib.contextmanager
 def started() -> Iterator[Any]:
     """A browser without a window; what is missing for it is installed."""
-    installing.debian(lambda: set() if shutil.which("chromium") else {"chromium"})
-    commands = installing.environment(Path("/var/tmp/ringstack-tests-browser"), *PACKAGES)
+    tool_install.debian(lambda: set() if shutil.which("chromium") else {"chromium"})
+    commands = tool_install.environment(Path("/var/tmp/ringstack-tests-browser"), *PACKAGES)
     for directory in commands.parent.glob("lib/python*/site-packages"):
         site.addsitedir(str(directory))
     with importlib.import_module("playwright.sync_api").sync_playwright() as playwright:

@@ -8,10 +8,10 @@ from typing import Any
 
 import pytest
 
-from tests.console_site import ConsoleSite
 from tests.dashboard import browser
 from tests.dashboard.visitor import Visitor
-from tests.running_cloud import RunningCloud
+from tests.support.console_harness import ConsoleSite
+from tests.support.running_cloud import RunningCloud
 
 
 @pytest.fixture(scope="session")

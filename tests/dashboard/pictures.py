@@ -8,10 +8,10 @@ import tempfile
 from pathlib import Path
 from typing import NamedTuple
 
-from tests import installing
 from tests.dashboard import browser
 from tests.dashboard.things import Things, wait
-from tests.running_cloud import RunningCloud
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud
 
 PICTURES = Path(__file__).parents[2] / "docs" / "pictures"
 FILES = {
@@ -75,11 +75,13 @@ def take(cloud: RunningCloud, servers: dict[str, str]) -> None:
             page.goto(f"{browser.site_of(cloud)}/console/{one.page.format_map(servers)}")
             path = PICTURES / f"console-{name}.png"
             page.screenshot(path=path)
-            installing.run("pngquant", "--force", "--strip", "--nofs", "--output", path, "64", path)
+            tool_install.run(
+                "pngquant", "--force", "--strip", "--nofs", "--output", path, "64", path
+            )
 
 
 def main() -> None:
-    installing.debian(lambda: set() if shutil.which("pngquant") else {"pngquant"})
+    tool_install.debian(lambda: set() if shutil.which("pngquant") else {"pngquant"})
     with tempfile.TemporaryDirectory() as directory:
         cloud = RunningCloud(Path(directory) / "data")
         cloud.up("--name", "attic", guests=True)

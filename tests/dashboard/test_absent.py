@@ -9,9 +9,9 @@ import pytest
 
 from dashboard.app import PAGES
 from dashboard.services import NEEDS, lacking
-from tests.console_site import ConsoleSite, Person
 from tests.dashboard.test_machines import until
 from tests.dashboard.visitor import Visitor
+from tests.support.console_harness import ConsoleSite, Person
 
 MENU = "//nav[@id='places']//li/a/text()"
 OF_IDENTITY = (

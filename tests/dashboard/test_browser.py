@@ -15,7 +15,7 @@ import pytest
 
 from tests.dashboard import browser
 from tests.dashboard.things import fill
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 HOSTILE = "<img src=x onerror=alert(1)>.txt"

@@ -13,9 +13,9 @@ from dashboard.login import TOKENS
 from dashboard.pages.storage.lifecycle import rule_of
 from dashboard.pages.storage.s3_client import element
 from dashboard.request_context import Visit, sent
-from tests.console_site import ConsoleSite, Person
 from tests.dashboard.test_people import let_in
 from tests.dashboard.visitor import Seen
+from tests.support.console_harness import ConsoleSite, Person
 
 VIEWS = ("versions", "access", "lifecycle", "protection", "website")
 ACTIONS = {

@@ -6,7 +6,7 @@ import itertools
 
 from core.errors import Refused
 from dashboard.pages.network.security_groups import KINDS, rule_from_form
-from tests.console_site import ConsoleSite, Person
+from tests.support.console_harness import ConsoleSite, Person
 
 CIDR = "203.0.113.0/24"
 

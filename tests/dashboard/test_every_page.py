@@ -17,7 +17,7 @@ from dashboard.pages.storage.buckets import Row
 from dashboard.render import bare, pack
 from dashboard.request_context import Site, Visit
 from dashboard.session import Session
-from tests.console_site import ConsoleSite, Person
+from tests.support.console_harness import ConsoleSite, Person
 
 API_CALLS_MAX = 6
 PAGE_BYTES_MAX = 25_000

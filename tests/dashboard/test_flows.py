@@ -21,11 +21,11 @@ from urllib.request import urlopen
 
 import pytest
 
-from tests import installing, preloaded
 from tests.dashboard.browser import site_of
 from tests.dashboard.things import LISTS, PASSING, Things, wait
-from tests.running_cloud import BIN, RunningCloud
-from tests.web_server import WebServer
+from tests.support import preloaded, tool_install
+from tests.support.running_cloud import BIN, RunningCloud
+from tests.support.web_server import WebServer
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 PLUGINS = ("python-openstackclient==10.5.0", "python-heatclient==5.3.0", "aodhclient==3.12.0")
@@ -309,7 +309,9 @@ def in_terminal(lines: str, cloud: RunningCloud, home: Path) -> str:
     """What a shell says to lines that must succeed; who asks for a password gets one."""
     clients = preloaded.commands()
     if re.search(r" (stack|alarm|--password-prompt) ", lines):
-        clients = installing.environment(Path("/var/tmp/ringstack-tests-console-clients"), *PLUGINS)
+        clients = tool_install.environment(
+            Path("/var/tmp/ringstack-tests-console-clients"), *PLUGINS
+        )
     env = {"PATH": f"{clients}:{BIN}:{os.environ['PATH']}", "HOME": str(home), **cloud.env}
     (ours, its), said = pty.openpty(), b""
     files: dict[str, Any] = dict.fromkeys(("stdin", "stdout", "stderr"), its)

@@ -12,7 +12,7 @@ from tests.dashboard import browser
 from tests.dashboard.test_browser import VIEWS
 from tests.dashboard.test_machines import until
 from tests.dashboard.visitor import Visitor
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 WRITTEN = {  # by a guest, and the lines that it makes

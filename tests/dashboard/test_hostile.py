@@ -12,7 +12,7 @@ import pytest
 from dashboard.app import PAGES, page_of
 from tests.dashboard.browser import site_of
 from tests.dashboard.things import Things, wait
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 SHORT = "'\"><img id=owned src=x onerror=alert(1)>{{191*7}}"  # where 64 characters and no slash fit

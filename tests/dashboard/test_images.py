@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from dashboard.pages.compute.images import described, state_of
-from tests.console_site import ConsoleSite, Person
-from tests.web_server import WebServer
+from tests.support.console_harness import ConsoleSite, Person
+from tests.support.web_server import WebServer
 
 API_CALLS_MAX = 6
 

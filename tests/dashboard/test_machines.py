@@ -10,8 +10,8 @@ import pytest
 
 from dashboard.pages.compute.servers import CONTROLS, addresses_of, disks_of, state_of
 from dashboard.pages.network.networks import free_range
-from tests.console_site import ConsoleSite, Person
 from tests.dashboard.visitor import Seen, Visitor
+from tests.support.console_harness import ConsoleSite, Person
 
 PATIENCE_S = 120.0
 PUBLIC_KEY = "ssh-ed25519 " + b64encode(b"\0\0\0\x0bssh-ed25519\0\0\0 " + bytes(range(32))).decode()

@@ -13,7 +13,7 @@ import sqlalchemy as sa
 
 from core.errors import Refused
 from dashboard.pages.network.security_groups import rule_from_form, what, whence
-from tests.console_site import ConsoleSite, Person
+from tests.support.console_harness import ConsoleSite, Person
 
 API_CALLS_MAX = 6
 PROJECT = "a" * 32

@@ -13,7 +13,7 @@ from dashboard.overview import Limit, full, summary, todos_of
 from dashboard.pages.admin.common import headline
 from dashboard.pages.admin.requests import waterfall
 from tests.dashboard.visitor import Visitor
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 slow = pytest.mark.slow
 PLACES: dict[str, Any] = {

@@ -15,7 +15,7 @@ from dashboard.login import cookie_at
 from tests.dashboard import browser
 from tests.dashboard.test_browser import make_bucket
 from tests.dashboard.visitor import Visitor
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.slow
 FILES = "input[type=file][multiple]"

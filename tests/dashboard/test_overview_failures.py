@@ -7,7 +7,7 @@ import json
 import sqlalchemy as sa
 
 from blockd.db import volumes
-from tests.console_site import ConsoleSite, Person
+from tests.support.console_harness import ConsoleSite, Person
 
 FAILING_TEMPLATE = {
     "heat_template_version": "2018-08-31",

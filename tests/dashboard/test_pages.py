@@ -15,7 +15,7 @@ from dashboard.pages.storage.buckets import BEGINNING_BYTES, DELETED_AT_ONCE
 from dashboard.request_context import sent
 from tests.dashboard.things import fill
 from tests.dashboard.visitor import Seen, Visitor
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 pytestmark = pytest.mark.slow
 HOSTILE = "a b/'; touch x; '<img src=x onerror=alert(1)>{{7*7}}é.txt"

@@ -12,7 +12,7 @@ from core.http.message import Request
 from dashboard.pages.compute.servers import DETACH_S, detaching
 from dashboard.pages.storage.volumes import past_of
 from dashboard.request_context import Visit
-from tests.console_site import ConsoleSite, Person
+from tests.support.console_harness import ConsoleSite, Person
 from volume.contract import BLOCK_BYTES, BLOCK_STORAGE
 
 API_CALLS_MAX = 6

@@ -14,8 +14,8 @@ from authd.identity import users
 from dashboard.pages.identity.project_members import grants_of, roles_of
 from dashboard.pages.identity.projects import RESOURCES, Limit, heading
 from store.record import Draft, ObjectName
-from tests.console_site import ConsoleSite, Person
 from tests.dashboard.visitor import Seen
+from tests.support.console_harness import ConsoleSite, Person
 
 API_CALLS_MAX = 6
 

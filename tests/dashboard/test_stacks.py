@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.console_site import ConsoleSite, Person
+from tests.support.console_harness import ConsoleSite, Person
 
 TEMPLATE = """heat_template_version: 2018-08-31
 parameters: {word: {type: string, default: one}}

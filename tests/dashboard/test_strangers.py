@@ -19,10 +19,10 @@ from dashboard.pages.storage.buckets import path_to
 from dashboard.render import TEMPLATES
 from dashboard.request_context import Site, Visit
 from dashboard.session import Session
-from tests.console_site import ConsoleSite, Person
 from tests.dashboard.visitor import Visitor
-from tests.running_cloud import RunningCloud
-from tests.virtual import World, run
+from tests.support.console_harness import ConsoleSite, Person
+from tests.support.running_cloud import RunningCloud
+from tests.support.virtual_time import World, run
 
 
 def ask(visitor: Visitor, method: str, path: str, body: Any = b"", **more: str) -> Any:

@@ -17,7 +17,7 @@ from core.auth.policy import Policy
 from core.auth.service_token import SERVICE
 from core.telemetry.traffic import Report
 from dashboard.charts.time_series import chart_of, path_of, rounded_up
-from tests.console_site import ConsoleSite, Person
+from tests.support.console_harness import ConsoleSite, Person
 
 COMPUTE, VOLUME, METRIC = "/compute/v2.1", "/volume/v3/{}", "/metric/v1"
 

@@ -13,7 +13,7 @@ import boto3
 
 from tests.dashboard.test_strangers import ask
 from tests.dashboard.visitor import Visitor
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 WAIT_S = 120
 LISTS = {

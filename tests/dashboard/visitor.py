@@ -12,7 +12,7 @@ from urllib.request import HTTPCookieProcessor, Request, build_opener
 from lxml import html
 
 from dashboard.login import cookie_at
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 
 class Seen(NamedTuple):

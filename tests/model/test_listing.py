@@ -21,7 +21,7 @@ from store.majority import Majority, plain
 from store.ranges import ListedRow, _Merge
 from store.record import ListQuery
 from tests.model.memory_store import select
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 RANGE = b"r" * 16
 OTHER = b"s" * 16

@@ -19,7 +19,7 @@ from objectd.state import DeviceState, save_state
 from sim.disk import Platter, SimDisk
 from sim.faults import quiet
 from tests.model.device_state import Kept, State, check_derived, state_of
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 IDENTITY = DeviceIdentity(0, "d0", "test", 2, 9)
 RANGE = b"r" * 16

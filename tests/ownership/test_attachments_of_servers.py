@@ -11,7 +11,7 @@ import pytest
 
 from blockd.db import attachments
 from core.sql import rows
-from tests.compute_site import ComputeSite
+from tests.support.compute_harness import ComputeSite
 
 CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}
 

@@ -12,7 +12,7 @@ import pytest
 from core.sql.database import Connection
 from networkd.contract import HostReport
 from networkd.hostsync.hosts import look, record
-from tests.compute_site import ComputeSite
+from tests.support.compute_harness import ComputeSite
 
 NETWORKING = "/network/v2.0"
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from core.api.route import Route
 from core.api.schema import Shape
-from tests.identity_site import ADMIN_PROJECT, IdentitySite
+from tests.support.identity_harness import ADMIN_PROJECT, IdentitySite
 
 LEAVES = st.one_of(
     st.none(),

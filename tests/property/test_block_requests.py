@@ -18,7 +18,7 @@ from blockd.backup.manifest import CHUNK_BYTES, Chunk, Manifest
 from core.api.fault import Fault
 from core.errors import Corrupt
 from imaged import locations
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 
 JSON = st.recursive(
     st.one_of(

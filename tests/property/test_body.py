@@ -14,7 +14,7 @@ from ring.policy import Policy
 from store.blobs import Written
 from store.body import BodyWriter, read_extents, slice_extents
 from store.record import Extent, stripe_id
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 POLICY = Policy(0, "p", "replicated", replicas=3)
 

@@ -13,7 +13,7 @@ from core.errors import Corrupt
 from core.rpc import frame as framing
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, Link, ServerConnection
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 KEY = b"the key of this installation...."
 ADDRESS = "tcp:o0:7000"

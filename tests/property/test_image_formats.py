@@ -21,7 +21,7 @@ from imaged.formats.finding import READ_BYTES_MAX, VIRTUAL_BYTES_MAX, Finding
 from imaged.ingest.format_check import LOOK_COUNT_MAX
 from imaged.metadefs.schemas import CHECK_NAMESPACE
 from imaged.patch import KINDS, parse, pointed
-from tests import disk_images as made
+from tests.support import disk_images as made
 
 SEEDS = [
     made.qcow2(),

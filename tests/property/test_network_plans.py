@@ -15,7 +15,7 @@ from networkd import dhcp_options
 from networkd.plan.host_config import Ground
 from networkd.plan.state import plan
 from networkd.protocols import NUMBERS
-from tests.network_site import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkSite
 
 GROUND = Ground("rs-12345678", tunnel_address="192.0.2.1", nat=True, name_servers=("192.0.2.53",))
 V4, V6 = ("10.1.0.0/31", "10.1.0.0/24", "10.2.0.0/16"), ("2001:db8::/48", "2001:db8:1::/64")

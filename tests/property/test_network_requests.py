@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.network_site import NetworkSite
+from tests.support.network_harness import NetworkSite
 
 KINDS = {
     "network": "networks",

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from meterd.contract import Incoming
 from meterd.points import MemoryPoints, Points
 from meterd.store.points import RingPoints
-from tests.identity_site import MovableEnv
-from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
+from tests.support.identity_harness import MovableEnv
+from tests.support.local_cluster import POLICIES
 
 METRICS = [f"{number}0000000-0000-4000-8000-000000000000" for number in range(4)]
 METRIC = st.sampled_from(METRICS)

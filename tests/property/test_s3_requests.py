@@ -12,7 +12,7 @@ from core.http.server import Body, Request
 from proxy.s3.app import S3Front
 from proxy.s3.xml import parse
 from tests.model.memory_store import MemoryStore
-from tests.static_gate import StaticGate
+from tests.support.static_authenticator import StaticGate
 from tests.unit.proxy_s3.signer import MODES, SHA256, Signer
 from tests.unit.proxy_s3.site import CREDENTIALS, POLICIES
 

@@ -13,7 +13,7 @@ from proxy.swift.app import SwiftFront
 from ring.policy import Policy
 from store.record import Draft, ObjectName
 from tests.model.memory_store import MemoryStore
-from tests.static_gate import Claims, RootCredentials, StaticGate, seal
+from tests.support.static_authenticator import Claims, RootCredentials, StaticGate, seal
 
 POLICIES = (
     Policy(0, "gold", "replicated", replicas=3, is_default=True),

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from store.keyed_lock import Turnstile
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 visitors = st.lists(
     st.tuples(

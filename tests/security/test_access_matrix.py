@@ -22,15 +22,15 @@ from proxy.swift import app as swift_app
 from tests.access.cloud import SERVICES, Cloud, Reply
 from tests.access.things import PLACE
 from tests.api.test_tempest_compute import memory_hosts
-from tests.block_site import BlockSite
-from tests.compute_site import ComputeSite
-from tests.identity_site import IdentitySite
-from tests.image_site import ImageSite
-from tests.meter_site import MeterSite
-from tests.network_site import NetworkSite
-from tests.operate_site import OperateSite
-from tests.running_cloud import RunningCloud
-from tests.stack_site import StackSite
+from tests.support.block_harness import BlockSite
+from tests.support.compute_harness import ComputeSite
+from tests.support.identity_harness import IdentitySite
+from tests.support.image_harness import ImageSite
+from tests.support.network_harness import NetworkSite
+from tests.support.operate_harness import OperateSite
+from tests.support.orchestration_harness import StackSite
+from tests.support.running_cloud import RunningCloud
+from tests.support.telemetry_harness import MeterSite
 
 ROWS = Path(__file__).parents[1] / "access"
 SITES = {

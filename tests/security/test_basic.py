@@ -17,7 +17,7 @@ from core.api.fault import Fault
 from core.auth.identity import Identity
 from core.errors import Unavailable
 from core.http.server import Request
-from tests.identity_site import IdentitySite
+from tests.support.identity_harness import IdentitySite
 
 
 @pytest.fixture

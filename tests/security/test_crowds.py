@@ -19,7 +19,7 @@ from core import limits
 from core.http.admission import PAUSE_S, Admission, origin_of
 from core.http.listener import Listener
 from core.http.server import BodyTruncated, Handler, Request, Response
-from tests.http_servers import each_server, new_server  # noqa: F401 - a fixture
+from tests.support.http_servers import each_server, new_server  # noqa: F401 - a fixture
 
 VISIT = b"GET / HTTP/1.1\r\nHost: h\r\n\r\n"
 TRICKLE = b"POST / HTTP/1.1\r\nHost: h\r\nContent-Length: 500000\r\n\r\n{"

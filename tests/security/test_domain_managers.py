@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.identity_site import ADMIN_PASSWORD, ADMIN_PROJECT, IdentitySite
+from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentitySite
 
 PASSWORD = "a-password"
 

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.network_site import Item, NetworkSite, Reply
+from tests.support.network_harness import Item, NetworkSite, Reply
 
 
 @pytest.fixture

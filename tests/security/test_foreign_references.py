@@ -10,8 +10,8 @@ import json
 from pathlib import Path
 from typing import Any
 
-from tests.block_site import BlockSite
-from tests.network_site import NetworkSite
+from tests.support.block_harness import BlockSite
+from tests.support.network_harness import NetworkSite
 
 INSTANCE = "11111111-1111-4111-8111-111111111111"
 

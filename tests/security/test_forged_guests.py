@@ -30,7 +30,7 @@ from networkd.contract import (
     Rule,
     Subnet,
 )
-from tests.network_lab import NODE_PORT, Guest, Lab, laboratory, run, until
+from tests.support.network_lab import NODE_PORT, Guest, Lab, laboratory, run, until
 
 pytestmark = pytest.mark.slow
 

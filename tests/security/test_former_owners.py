@@ -10,7 +10,7 @@ import pytest
 
 from blockd.contract import ExportInfo
 from blockd.times import instant
-from tests.block_site import BlockSite, MemoryExports
+from tests.support.block_harness import BlockSite, MemoryExports
 
 OFFERS = "/volume-transfers"
 

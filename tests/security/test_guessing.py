@@ -19,7 +19,7 @@ from authd.login.passcodes import TRIES, WAIT_US
 from authd.login.totp import STEP_S, passcode
 from core.api.fault import Fault
 from core.real import RealEnv
-from tests.identity_site import IdentitySite, Reply
+from tests.support.identity_harness import IdentitySite, Reply
 
 SECRET = b"12345678901234567890"
 RULES = {"multi_factor_auth_enabled": True, "multi_factor_auth_rules": [["password", "totp"]]}

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import NETWORK, ComputeSite
+from tests.support.compute_harness import NETWORK, ComputeSite
 
 
 @pytest.fixture(scope="module")

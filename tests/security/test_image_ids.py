@@ -19,9 +19,9 @@ from imaged import attributes
 from imaged.db import images
 from imaged.image_api import ImageAPI
 from imaged.migrations import SCHEMA
-from tests.block_site import PROJECTS as OWNERS
-from tests.block_site import BlockSite
-from tests.image_site import MIB, ImageSite
+from tests.support.block_harness import PROJECTS as OWNERS
+from tests.support.block_harness import BlockSite
+from tests.support.image_harness import MIB, ImageSite
 
 VICTIM = "11111111-2222-4333-8444-555555555555"
 DATA = b"payroll ".ljust(4096, b".")

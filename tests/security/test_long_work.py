@@ -28,10 +28,10 @@ from core.sql.fair_lock import ASKER, FairLock
 from core.sql.rows import Row
 from imaged import limits
 from imaged.db.images import TABLE
-from tests.compute_site import PROJECTS, ComputeSite
-from tests.identity_site import DEMO_PASSWORD, IdentitySite
-from tests.image_site import ImageSite
-from tests.network_site import NetworkSite
+from tests.support.compute_harness import PROJECTS, ComputeSite
+from tests.support.identity_harness import DEMO_PASSWORD, IdentitySite
+from tests.support.image_harness import ImageSite
+from tests.support.network_harness import NetworkSite
 
 WORST = "a?" * 120 + "b"
 LONG = "a" * 250

@@ -13,8 +13,8 @@ import pytest
 from meterd.collection.pollsters import Levels
 from meterd.collection.resource_registry import Measured, Register, Thing
 from meterd.collection.settings import SettingsFile
-from tests.compute_site import PROJECTS
-from tests.meter_site import MeterSite
+from tests.support.compute_harness import PROJECTS
+from tests.support.telemetry_harness import MeterSite
 
 SUM = "(aggregate max (metric volume.size mean))"
 

@@ -13,7 +13,7 @@ import pytest
 from core.errors import Unavailable
 from core.sql.fair_lock import ASKER
 from meterd.query_runner import Searches
-from tests.meter_site import MeterSite
+from tests.support.telemetry_harness import MeterSite
 
 
 @pytest.fixture(scope="module")

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from meterd.metrics.app import routes_of
-from tests.compute_site import PROJECTS
-from tests.meter_site import MeterSite
+from tests.support.compute_harness import PROJECTS
+from tests.support.telemetry_harness import MeterSite
 
 MEASURES = [{"timestamp": "now", "value": 1}]
 LOW = {"archive_policy_name": "low"}

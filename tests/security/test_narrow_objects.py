@@ -17,7 +17,7 @@ from proxy.caller import caller_of
 from proxy.swift.app import SwiftFront
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
-from tests.static_gate import RootCredentials, StaticGate
+from tests.support.static_authenticator import RootCredentials, StaticGate
 
 CREDENTIALS = RootCredentials("A", "S", "admin", "key", "AUTH_admin", b"k" * 32)
 FAR = 2**33

@@ -15,7 +15,7 @@ from core.auth.authenticator import Authenticator
 from core.auth.revocation import RevocationList
 from core.errors import Refused
 from core.http.server import Request
-from tests.identity_site import ADMIN_PASSWORD, ADMIN_PROJECT, IdentitySite, Reply
+from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentitySite, Reply
 
 SERVERS = {"service": "compute", "method": "GET", "path": "/v2.1/servers"}
 

@@ -15,8 +15,8 @@ from core.api.client import Client
 from core.observability.log import AccessLog, JsonFormatter
 from core.observability.redaction import redacted
 from core.sql.database import Database
-from tests.compute_site import ComputeSite
-from tests.virtual import World, run
+from tests.support.compute_harness import ComputeSite
+from tests.support.virtual_time import World, run
 
 SECRET = "Sesam-0pen_u"
 PARAMETERS = (

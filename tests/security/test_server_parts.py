@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compute_site import IMAGE, NETWORK, PROJECTS, ComputeSite
+from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS, ComputeSite
 
 OWN, OTHER = PROJECTS["demo"], PROJECTS["other"]
 VICTIM = "11111111-2222-4333-8444-555555555555"

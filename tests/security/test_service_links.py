@@ -24,9 +24,9 @@ from core.rpc import service_wire as wire
 from core.rpc.link import FrameServer
 from core.rpc.service_client import ServiceLink
 from core.rpc.service_server import ServiceCalls, caller_of, request_of
-from tests.compute_site import ComputeSite
-from tests.identity_site import ADMIN_PROJECT, IdentitySite, reply_of
 from tests.security.test_node_links import Pair, noded
+from tests.support.compute_harness import ComputeSite
+from tests.support.identity_harness import ADMIN_PROJECT, IdentitySite, reply_of
 
 SERVER = "44444444-0000-4000-8000-000000000001"
 

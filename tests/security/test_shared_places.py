@@ -27,8 +27,8 @@ from imaged.worker import SIDE_BY_SIDE
 from proxy.s3.errors import S3Error
 from proxy.s3.form import Form, boundary_of
 from proxy.swift.tar_reader import Archive, inflated
-from tests.databases import opened
-from tests.image_site import ImageSite
+from tests.support.databases import opened
+from tests.support.image_harness import ImageSite
 
 HOUR_US = 3_600_000_000
 

@@ -24,8 +24,8 @@ from networkd.plan.host_config import Ground
 from networkd.plan.state import plan
 from networkd.plan.step import Rules, transaction
 from networkd.port_api import PortAPI
-from tests.network_lab import Guest, laboratory, run, until
-from tests.network_site import NetworkSite
+from tests.support.network_harness import NetworkSite
+from tests.support.network_lab import Guest, laboratory, run, until
 
 pytestmark = pytest.mark.slow
 

@@ -26,7 +26,7 @@ from store.repair.peers import ask
 from store.repair.resync import relearn
 from store.repair.throttle import Pace
 from tests.sim.test_once import HISTORIES
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 ACCOUNT = "AUTH_story"
 LEAVING, JOINING = 3, 4

@@ -12,7 +12,7 @@ from ring.build import build
 from sim.cluster import SimCluster, make_draft, ring_device
 from sim.faults import quiet
 from store.record import BodyDigest, Draft, ObjectName
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 ACCOUNT = "AUTH_years"
 NAMES = [f"n{number}" for number in range(12)]

@@ -7,7 +7,7 @@ from typing import Any, Self
 import requests
 from requests.adapters import HTTPAdapter
 
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 
 class Swift:

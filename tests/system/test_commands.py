@@ -19,7 +19,7 @@ import requests
 from cli.api_client import OpenStack
 from cli.cloud.default_resources import flavors, is_seeded
 from core.installation import Installation
-from tests.running_cloud import BIN, RunningCloud, kill, wait_gone
+from tests.support.running_cloud import BIN, RunningCloud, kill, wait_gone
 from tests.system.swift import Swift
 
 pytestmark = pytest.mark.slow

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.running_cloud import RunningCloud
-from tests.small_disk import command
+from tests.support.running_cloud import RunningCloud
+from tests.support.small_disk import command
 from tests.system.swift import Swift
 
 pytestmark = pytest.mark.slow

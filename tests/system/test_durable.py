@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from sim.chaos.network import NAMESPACES, PREFIX
-from tests.running_cloud import BIN
+from tests.support.running_cloud import BIN
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from objectd.device import FULL_RESERVE_BYTES
-from tests.running_cloud import RunningCloud
-from tests.small_disk import fill, free_bytes, small_disk
+from tests.support.running_cloud import RunningCloud
+from tests.support.small_disk import fill, free_bytes, small_disk
 from tests.system.swift import Swift
 
 pytestmark = pytest.mark.slow

@@ -8,7 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.machines import Machines, until
+from tests.support.two_node_lab import Machines, until
 
 COMPUTE, NETWORK = "/compute/v2.1", "/network/v2.0"
 BOOT_S = 300

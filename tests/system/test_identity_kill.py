@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 import requests
 
-from tests.running_cloud import RunningCloud, kill, wait_gone
+from tests.support.running_cloud import RunningCloud, kill, wait_gone
 
 KILLS = 3
 LOGIN_AGAIN_S = 3.0

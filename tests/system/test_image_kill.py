@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 WAIT_S = 60.0
 MIB = 1 << 20

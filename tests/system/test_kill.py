@@ -10,7 +10,7 @@ import time
 
 import pytest
 
-from tests.running_cloud import BIN, RunningCloud, kill, wait_gone
+from tests.support.running_cloud import BIN, RunningCloud, kill, wait_gone
 from tests.system.swift import Swift
 
 pytestmark = pytest.mark.slow

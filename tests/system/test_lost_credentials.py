@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.running_cloud import BIN, RunningCloud
+from tests.support.running_cloud import BIN, RunningCloud
 
 pytestmark = pytest.mark.slow
 

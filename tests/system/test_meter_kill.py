@@ -16,7 +16,7 @@ from meterd.daemon_measures import DaemonMeasures
 from meterd.store.points import RingPoints
 from store.cluster_store import ClusterStore
 from store.connect import connect
-from tests.running_cloud import RunningCloud, kill
+from tests.support.running_cloud import RunningCloud, kill
 
 pytestmark = pytest.mark.slow
 

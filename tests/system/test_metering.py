@@ -13,7 +13,7 @@ import pytest
 
 from core.installation import Installation
 from core.runtime.netns import host_namespace
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 from tests.system.test_power_cut import ask, boot, private_key
 from tests.system.test_servers import host_is_up, taps, until
 from tests.system.test_volume_device import credentials

@@ -33,7 +33,7 @@ from networkd.contract import (
     Rule,
     Subnet,
 )
-from tests.network_lab import Guest, Host, Lab, laboratory, run, until
+from tests.support.network_lab import Guest, Host, Lab, laboratory, run, until
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from networkd.agent.netns import tool, within
-from tests.network_cloud import Cloud, cloud
-from tests.network_lab import Guest, Host, run, until
+from tests.support.network_cloud import Cloud, cloud
+from tests.support.network_lab import Guest, Host, run, until
 
 pytestmark = pytest.mark.slow
 OUTSIDE = "172.24.4.1"  # the machine, where the external network ends

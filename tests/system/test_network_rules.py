@@ -17,8 +17,8 @@ from networkd.plan.host_config import Ground
 from networkd.plan.plan import Plan
 from networkd.plan.state import plan
 from networkd.plan.step import Rules, transaction
-from tests.network_lab import install, run
-from tests.network_states import states
+from tests.support.network_lab import install, run
+from tests.support.network_states import states
 
 pytestmark = pytest.mark.slow
 GROUND = Ground("rs-12345678", tunnel_address="192.0.2.1")

@@ -17,7 +17,7 @@ from cli.cluster.node import servers_on
 from cli.testing.check_plane import process
 from core.auth import keyring
 from core.installation import Installation
-from tests.running_cloud import BIN, RunningCloud
+from tests.support.running_cloud import BIN, RunningCloud
 from tests.system.swift import Swift
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

@@ -11,7 +11,7 @@ import pytest
 from cli.cloud.up import free_port
 from tests import old_data
 from tests.old_data import contents as was
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 KEPT = sorted(Path(old_data.__file__).parent.glob("*.tar.xz"))
 

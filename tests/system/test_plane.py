@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.postgres import PostgresServer
+from tests.support.postgres import PostgresServer
 
 MINUTES = os.environ.get("RINGSTACK_PLANE_MINUTES", "10")
 

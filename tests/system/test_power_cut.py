@@ -18,8 +18,8 @@ from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace, named
 from networkd.agent.dnsmasq import ROOT
-from tests import installing
-from tests.running_cloud import RunningCloud, kill, wait_gone
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud, kill, wait_gone
 from tests.system.test_servers import PATIENCE_S, host_is_up, until
 from tests.system.test_volume_device import credentials
 
@@ -38,7 +38,7 @@ WRITE = (
 
 @pytest.fixture
 def cloud(tmp_path: Path) -> Iterator[RunningCloud]:
-    with installing.alone():
+    with tool_install.alone():
         compute_prerequisites.install()
         guest_image.install_tools()
     running = RunningCloud(tmp_path / "data")

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from bench.client import S3Client
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 BUCKET = "moving"
 OBJECTS = 120

@@ -21,8 +21,8 @@ from cli.demo.server import show_server
 from cli.guest import image as guest_image
 from core.installation import Installation
 from core.runtime.netns import host_namespace, named
-from tests import installing
-from tests.running_cloud import RunningCloud, kill
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud, kill
 from tests.system.test_volume_device import credentials
 
 pytestmark = pytest.mark.slow
@@ -36,7 +36,7 @@ LATER = {"network", "blockd"}  # with the tests that take minutes each
 @pytest.fixture(scope="module")
 def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
     """A cloud that runs guests, with what its first start gives it."""
-    with installing.alone():
+    with tool_install.alone():
         compute_prerequisites.install()
         guest_image.install_tools()
     running = RunningCloud(tmp_path_factory.mktemp("guests") / "data")

@@ -14,9 +14,9 @@ import pytest
 import requests
 
 from core.data_format import DATA_FORMAT
-from tests.machines import until
-from tests.postgres import PostgresServer
-from tests.running_cloud import BIN, RunningCloud
+from tests.support.postgres import PostgresServer
+from tests.support.running_cloud import BIN, RunningCloud
+from tests.support.two_node_lab import until
 
 pytestmark = pytest.mark.slow
 

@@ -18,10 +18,10 @@ from typing import Any
 import openstack
 import pytest
 
-from tests import nbd_tools, postgres
-from tests.machines import until
-from tests.nbd_tools import nbdsh, run
-from tests.running_cloud import RunningCloud, differences, kill, wait_gone
+from tests.support import nbd_tools, postgres
+from tests.support.nbd_tools import nbdsh, run
+from tests.support.running_cloud import RunningCloud, differences, kill, wait_gone
+from tests.support.two_node_lab import until
 
 pytestmark = [
     pytest.mark.slow,

@@ -21,7 +21,7 @@ from core.real import RealEnv
 from sim.block.model import content_of
 from store.cluster_store import ClusterStore
 from store.connect import connect
-from tests.running_cloud import RunningCloud, kill
+from tests.support.running_cloud import RunningCloud, kill
 from tests.system.volume_writer import BLOCKS, plan
 from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys

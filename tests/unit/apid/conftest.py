@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.compute_site import ComputeSite
+from tests.support.compute_harness import ComputeSite
 
 
 @pytest.fixture(params=["sqlite", "postgresql"])

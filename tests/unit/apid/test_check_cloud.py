@@ -19,7 +19,7 @@ from core.http.server import Request, Response
 from core.rpc.service_server import CALLER
 from core.sql import rows
 from core.sql.database import Connection
-from tests.compute_site import IMAGE, ComputeSite
+from tests.support.compute_harness import IMAGE, ComputeSite
 from volume.contract import BLOCK_STORAGE, IMAGES
 
 GIB = 1 << 30

@@ -12,8 +12,8 @@ from apid import rename_host
 from computed.db import hosts
 from core.errors import Conflict
 from core.sql import rows
-from tests.block_site import BlockSite
-from tests.compute_site import ComputeSite
+from tests.support.block_harness import BlockSite
+from tests.support.compute_harness import ComputeSite
 
 PAST = {"compute_console", "compute_verdict"}  # tell where something was
 HELD = {rename_host.SERVERS.name, rename_host.ATTACHMENTS.name}  # forbid another name

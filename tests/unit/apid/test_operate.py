@@ -21,11 +21,11 @@ from objectd.wire import DeviceStatus
 from ring.goal import Goal
 from store.record import ObjectName
 from store.repair.plan import Table
-from tests.compute_site import ComputeSite
-from tests.local_cluster import ring_of
-from tests.operate_site import ACCOUNT, OperateSite
+from tests.support.compute_harness import ComputeSite
+from tests.support.local_cluster import ring_of
+from tests.support.operate_harness import ACCOUNT, OperateSite
+from tests.support.virtual_time import World, run
 from tests.unit.proxy_repair.test_repair import draft, pieces
-from tests.virtual import World, run
 
 PAGE = Path(__file__).parents[3] / "docs" / "operate.md"
 ROWS = Path(__file__).parents[2] / "access" / "operate.yaml"

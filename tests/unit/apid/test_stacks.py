@@ -12,7 +12,7 @@ from apid.services.orchestration import roles_of, token_of
 from core.auth.authenticator import Authenticator
 from core.auth.service_token import ServiceIdentity
 from proxy.caller import caller_of
-from tests.identity_site import IdentitySite
+from tests.support.identity_harness import IdentitySite
 
 
 @pytest.fixture

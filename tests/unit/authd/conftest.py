@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.databases import ALL
-from tests.identity_site import IdentitySite
-from tests.postgres import PostgresServer
+from tests.support.databases import ALL
+from tests.support.identity_harness import IdentitySite
+from tests.support.postgres import PostgresServer
 
 
 def address(request: pytest.FixtureRequest) -> str:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.identity_site import IdentitySite, Reply
+from tests.support.identity_harness import IdentitySite, Reply
 
 PASSWORD = "a-password"
 

@@ -7,7 +7,13 @@ import base64
 import sqlalchemy as sa
 
 from authd.login.totp import STEP_S, passcode
-from tests.identity_site import ADMIN_PASSWORD, ADMIN_PROJECT, DEMO_PASSWORD, IdentitySite, Reply
+from tests.support.identity_harness import (
+    ADMIN_PASSWORD,
+    ADMIN_PROJECT,
+    DEMO_PASSWORD,
+    IdentitySite,
+    Reply,
+)
 
 US = 1_000_000
 

@@ -8,7 +8,7 @@ import pytest
 
 from core.api.route import Route
 from core.api.schema import Shape
-from tests.identity_site import ADMIN_PROJECT, IdentitySite
+from tests.support.identity_harness import ADMIN_PROJECT, IdentitySite
 
 OVER_LONG = "x" * 5000
 # What makes a body whole but for the attribute that is tried.

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from authd.bootstrap import add_new_services, follow_address
-from tests.identity_site import IdentitySite
+from tests.support.identity_harness import IdentitySite
 
 NUMBERS = itertools.count()
 

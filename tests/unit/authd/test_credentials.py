@@ -8,7 +8,7 @@ from typing import Any
 import sqlalchemy as sa
 
 from authd.credential import credentials
-from tests.identity_site import IdentitySite
+from tests.support.identity_harness import IdentitySite
 
 
 def demo_ids(site: IdentitySite) -> tuple[str, str]:

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.identity_site import ADMIN_PASSWORD, IdentitySite
+from tests.support.identity_harness import ADMIN_PASSWORD, IdentitySite
 
 BASE = "/v3/OS-FEDERATION"
 RULES = [{"local": [{"user": {"name": "{0}"}}], "remote": [{"type": "sub"}]}]

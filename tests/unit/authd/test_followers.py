@@ -19,7 +19,7 @@ from core.auth.keyring import Keyring
 from core.auth.revocation import CREDENTIAL, USER
 from core.errors import Refused, Unavailable
 from core.sql.rows import Row
-from tests.identity_site import ADMIN_PASSWORD, ADMIN_PROJECT, IdentitySite
+from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentitySite
 
 KEY = b"k" * 32
 ROOT = "ROOT" * 5

@@ -5,7 +5,7 @@ from __future__ import annotations
 from authd import purge
 from authd.token import revocations
 from core.auth.identity_wire import REVOCATION_KEPT_US
-from tests.identity_site import DEMO_PASSWORD, IdentitySite
+from tests.support.identity_harness import DEMO_PASSWORD, IdentitySite
 
 
 def test_revocations_go_when_their_tokens_have_expired(fresh: IdentitySite) -> None:

@@ -11,7 +11,7 @@ from authd import settings
 from authd.resource import limit_models
 from core.api.fault import Fault
 from core.errors import Corrupt
-from tests.identity_site import IdentitySite, Reply
+from tests.support.identity_harness import IdentitySite, Reply
 
 
 def service_id(site: IdentitySite) -> str:

@@ -12,7 +12,7 @@ import pytest
 
 from authd import settings
 from core.auth.service_token import MACHINE_ID, ServiceIdentity, on_behalf
-from tests.identity_site import ADMIN_PROJECT, IdentitySite, Reply
+from tests.support.identity_harness import ADMIN_PROJECT, IdentitySite, Reply
 
 DAY_S = 86_400
 Make = Callable[..., IdentitySite]

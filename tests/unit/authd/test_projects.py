@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.identity_site import IdentitySite
+from tests.support.identity_harness import IdentitySite
 
 
 def test_a_project_is_made_shown_changed_and_removed(site: IdentitySite) -> None:

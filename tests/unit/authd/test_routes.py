@@ -6,7 +6,7 @@ import pytest
 
 from authd.rules import RULES
 from core.api.route import OWN, PUBLIC
-from tests.identity_site import IdentitySite
+from tests.support.identity_harness import IdentitySite
 
 # Operations that need no token, each for a reason of its own: discovery, log-in, a password changed with the old one.
 OPEN = {

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from authd.resource import tags
-from tests.identity_site import IdentitySite
+from tests.support.identity_harness import IdentitySite
 
 
 def test_tags_come_and_go_one_by_one_or_all_together(site: IdentitySite) -> None:

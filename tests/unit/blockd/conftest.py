@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.block_site import BlockSite
-from tests.databases import USUAL
+from tests.support.block_harness import BlockSite
+from tests.support.databases import USUAL
 
 
 @pytest.fixture(params=USUAL)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 
 INSTANCE = "11111111-1111-4111-8111-111111111111"
 CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}

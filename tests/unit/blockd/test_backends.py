@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from tests.block_site import PROJECTS, BlockSite
+from tests.support.block_harness import PROJECTS, BlockSite
 
 
 def test_services_are_listed_and_switched(site: BlockSite) -> None:

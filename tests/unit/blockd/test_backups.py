@@ -9,7 +9,7 @@ import pytest
 
 from blockd.db import backups, job_queue
 from core.sql import rows
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 
 CHUNK = 4 << 20
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from core.api.action import Action, Actions
 from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-block.md"
 ROW = re.compile(

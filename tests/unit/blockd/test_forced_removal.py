@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from blockd.db import snapshots
 from core.sql import rows
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 
 UNMANAGE = {"os-unmanage": None}
 

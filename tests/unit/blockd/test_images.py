@@ -10,7 +10,7 @@ import pytest
 from blockd.operations.create_volume import root_snapshot
 from core.errors import NotFound
 from imaged.image_api import Image
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 
 GIB = 1 << 30
 BYTES = b"bootable"

@@ -14,7 +14,7 @@ from blockd.jobs.snapshots import delete as delete_snapshot
 from core.errors import NotFound, Unavailable
 from core.sql import rows
 from sim.block.crash_store import CrashObjects
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 from volume.context import site_of
 from volume.contract import BLOCK_STORAGE
 from volume.keys import MemoryKeys

@@ -14,8 +14,8 @@ import uvloop
 from blockd.nbd.export import Export
 from blockd.nbd.server import NbdServer, tls_of
 from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, Trust
-from tests import nbd_tools
-from tests.nbd_tools import nbdsh, run
+from tests.support import nbd_tools
+from tests.support.nbd_tools import nbdsh, run
 from tests.unit.noded.cluster import add_node, make_keeper
 from volume.memory import MemoryVolumes
 

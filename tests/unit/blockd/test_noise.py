@@ -10,7 +10,7 @@ import pytest
 from core.api.action import Actions
 from core.api.route import Route
 from core.api.schema import Shape
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 
 REQUESTS = 1500
 VALUES: list[Any] = [

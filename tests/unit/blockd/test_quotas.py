@@ -8,8 +8,8 @@ import json
 import pytest
 
 from core.http.server import Request
-from tests.block_site import PROJECTS, BlockSite
-from tests.identity_site import reply_of
+from tests.support.block_harness import PROJECTS, BlockSite
+from tests.support.identity_harness import reply_of
 
 DEMO = f"/os-quota-sets/{PROJECTS['demo']}"
 

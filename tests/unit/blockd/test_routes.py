@@ -6,7 +6,7 @@ import pytest
 
 from blockd.rules import RULES
 from core.api.route import OWN, PUBLIC
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 
 # Discovery needs no token.
 OPEN = {("GET", "/"), ("GET", "/v3")}

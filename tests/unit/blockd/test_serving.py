@@ -9,7 +9,7 @@ import pytest
 from blockd.contract import Limits
 from blockd.operations.stale_exports import end_leftovers
 from blockd.volume_api import VolumeAPI
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 from tests.unit.blockd.test_attachments import attach, status
 from tests.unit.blockd.test_snapshots import group_of
 from volume.contract import Fenced

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 
 
 def test_a_snapshot_is_taken_changed_and_dropped(site: BlockSite) -> None:

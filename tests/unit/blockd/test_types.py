@@ -7,7 +7,7 @@ import sqlalchemy as sa
 
 from blockd.db import job_queue
 from core.sql import rows
-from tests.block_site import PROJECTS, BlockSite
+from tests.support.block_harness import PROJECTS, BlockSite
 
 
 def new_type(site: BlockSite, name: str, **more: object) -> str:

@@ -18,7 +18,7 @@ from core.errors import NotFound, Refused, Unavailable
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.fair_lock import ASKER
-from tests.block_site import PROJECTS, BlockSite
+from tests.support.block_harness import PROJECTS, BlockSite
 
 SERVERS = ("aaaaaaaa-0000-4000-8000-000000000001", "aaaaaaaa-0000-4000-8000-000000000002")
 SMALL = VolumeRequest("made", 1)

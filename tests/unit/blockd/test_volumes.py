@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from blockd.times import instant
-from tests.block_site import PROJECTS, BlockSite
+from tests.support.block_harness import PROJECTS, BlockSite
 
 GIB = 1 << 30
 

@@ -14,7 +14,7 @@ from blockd.app import worker_of
 from blockd.db import job_queue
 from core.errors import NotFound
 from core.sql import rows
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 from volume.contract import Disk
 
 

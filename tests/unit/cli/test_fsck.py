@@ -33,7 +33,7 @@ from ring.store import RingStore
 from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 from store.record import ObjectName
-from tests.local_cluster import LocalCluster
+from tests.support.local_cluster import LocalCluster
 from tests.unit.cli.test_install import made
 from tests.unit.proxy_repair.test_repair import draft, pieces, repair
 

@@ -15,8 +15,8 @@ from rich.console import Console
 from cli.services.image import format_of, located, pair
 from core.errors import Refused, RingstackError
 from imaged.simplestreams import Disk, disks, document, inside, product_files, root_of
-from tests import disk_images as made
-from tests.web_server import WebServer
+from tests.support import disk_images as made
+from tests.support.web_server import WebServer
 
 CONSOLE = Console(stderr=True, quiet=True)
 

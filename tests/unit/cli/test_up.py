@@ -25,7 +25,7 @@ from noded.primary import roster_of
 from ring.file import encode_epoch
 from ring.goal import Goal
 from ring.store import RingStore, local_devices
-from tests.small_disk import fill, small_disk
+from tests.support.small_disk import fill, small_disk
 from tests.unit.cli.test_install import elsewhere, made
 
 

@@ -30,7 +30,7 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.link import FrameServer
 from core.rpc.service_server import ServiceCalls
-from tests.block_site import BlockSite
+from tests.support.block_harness import BlockSite
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="devices are the administrator's")

@@ -14,7 +14,7 @@ from cli import locate_data_dir
 from cli.cloud.systemd import install_all, unit_text, warnings
 from cli.main import main
 from core.errors import Conflict, Refused
-from tests.running_cloud import RunningCloud
+from tests.support.running_cloud import RunningCloud
 
 
 @pytest.fixture

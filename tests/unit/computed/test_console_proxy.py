@@ -19,7 +19,7 @@ from computed.console_proxy import JOINED_MAX, ConsoleProxy, file_of
 from core.api.server import ApiServer
 from core.auth.revocation import GRANT, Revocation, RevocationList
 from core.errors import NotFound
-from tests.compute_site import PROJECTS, ComputeSite
+from tests.support.compute_harness import PROJECTS, ComputeSite
 
 
 class Consoles:

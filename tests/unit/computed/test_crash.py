@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.compute_site import ComputeSite
+from tests.support.compute_harness import ComputeSite
 
 STEPS_MAX = 40
 Begin = Callable[[ComputeSite, str], None]

@@ -20,8 +20,8 @@ from core.errors import Unavailable
 from core.http.server import Request
 from core.sql import rows
 from core.sql.database import Connection
-from tests.compute_site import IMAGE, NETWORK, ComputeSite
-from tests.identity_site import Reply, reply_of
+from tests.support.compute_harness import IMAGE, NETWORK, ComputeSite
+from tests.support.identity_harness import Reply, reply_of
 
 
 def machine_of(site: ComputeSite, name: str) -> Machine:

@@ -8,7 +8,7 @@ import pytest
 
 from computed.db import servers
 from core.sql import rows
-from tests.compute_site import IMAGE, NETWORK, ComputeSite
+from tests.support.compute_harness import IMAGE, NETWORK, ComputeSite
 
 NEUTRON: dict[str, Any] = {"prefix": "/network/v2.0"}
 

@@ -13,8 +13,8 @@ from computed.agent.fake_hypervisor import FakeHypervisor, Machine
 from computed.agent.loop import BOOT_S, RESTART_S, Orders
 from computed.contract import CRASHED, PAUSED, RUNNING, STOPPED, Capacity, Domain
 from core.errors import Unavailable
-from tests.agent_site import AgentSite
-from tests.virtual import World, run
+from tests.support.agent_harness import AgentSite
+from tests.support.virtual_time import World, run
 
 CAPACITY = Capacity(8, 8192, 100, "QEMU", 7002000, "h1")
 MACHINE = Domain("s1", "instance-00000001", 64, 1)

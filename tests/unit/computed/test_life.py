@@ -9,7 +9,7 @@ import pytest
 from computed.db import servers
 from computed.states import status_of
 from core.errors import Refused
-from tests.compute_site import IMAGE, NETWORK, ComputeSite
+from tests.support.compute_harness import IMAGE, NETWORK, ComputeSite
 
 
 def machines(site: ComputeSite) -> dict[str, str]:

@@ -12,7 +12,7 @@ from blockd.operations.filesystems import Filesystem, format_volume
 from cli.main import find_system_tools
 from computed.db import servers
 from core.errors import Refused
-from tests.compute_site import IMAGE, ComputeSite
+from tests.support.compute_harness import IMAGE, ComputeSite
 
 MIB = 1 << 20
 

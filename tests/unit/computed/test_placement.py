@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from computed.placement.candidates import Group, Offer, candidates
 from computed.scheduler import filters
 from computed.scheduler.filters import Ask, HostView, Stock
-from tests.compute_site import ComputeSite
-from tests.identity_site import Reply
+from tests.support.compute_harness import ComputeSite
+from tests.support.identity_harness import Reply
 
 OTHER = "11111111-0000-4000-8000-000000000002"
 CONSUMER = "88888888-0000-4000-8000-000000000001"

@@ -8,7 +8,7 @@ import pytest
 
 from computed.agent.fake_hypervisor import FakeHypervisor
 from core.errors import Refused, Unavailable
-from tests.compute_site import ComputeSite
+from tests.support.compute_harness import ComputeSite
 
 AGENT = {"hw_qemu_guest_agent": "yes"}
 REQUIRED = {**AGENT, "os_require_quiesce": "yes"}

@@ -28,7 +28,7 @@ from computed.contract import (
 )
 from core.errors import Unavailable
 from core.real import RealEnv
-from tests.machine_hands import Hands
+from tests.support.step_executor import Hands
 
 CAPACITY = Capacity(4, 8192, 100, "fake", 1, "host1")
 ENV = RealEnv()

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 
 from computed.api.regex_filter import Pattern
 from core.api.fault import Fault
-from tests.compute_site import IMAGE, NETWORK, ComputeSite
+from tests.support.compute_harness import IMAGE, NETWORK, ComputeSite
 
 
 def asked(**attributes: Any) -> dict[str, Any]:

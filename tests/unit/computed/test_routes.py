@@ -12,7 +12,7 @@ from computed.states import ACTIONS, STATUSES, drawing
 from core.api.action import Action, Actions
 from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
-from tests.compute_site import ComputeSite
+from tests.support.compute_harness import ComputeSite
 
 DOCS = Path(__file__).parents[3] / "docs"
 OPEN = {("GET", "/"), ("GET", "/v2.1")}

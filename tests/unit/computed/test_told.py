@@ -11,7 +11,7 @@ from computed.db import hosts
 from computed.hostsync import sent_state
 from computed.tables import metadata
 from core.sql import rows
-from tests.compute_site import ComputeSite
+from tests.support.compute_harness import ComputeSite
 
 
 def copied(site: ComputeSite) -> dict[str, list[dict[str, Any]]]:

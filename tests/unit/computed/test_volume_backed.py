@@ -13,7 +13,7 @@ from computed.agent.fake_hypervisor import Machine
 from computed.db import servers
 from core.sql import rows
 from core.sql.database import Connection
-from tests.compute_site import IMAGE, ComputeSite
+from tests.support.compute_harness import IMAGE, ComputeSite
 from tests.unit.computed.test_crash import each_step
 
 OTHER = "11111111-0000-4000-8000-000000000002"

@@ -12,7 +12,7 @@ from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.freezer import LEASE_S, RETRY_MAX_S, Freezer
 from computed.contract import Capacity, Domain
 from core.errors import Unavailable
-from tests import virtual
+from tests.support import virtual_time
 
 SERVER = "0b6a8f1e-0000-4000-8000-00000000f001"
 SILENT = Unavailable("NoAgent", "the guest agent does not respond")
@@ -21,7 +21,7 @@ SILENT = Unavailable("NoAgent", "the guest agent does not respond")
 def run(directory: Path, scenario: Callable[[Freezer, FakeHypervisor], Awaitable[None]]) -> None:
     """Run a scenario in virtual time, then check that the guest is thawed and unmarked."""
 
-    async def main(world: virtual.World) -> None:
+    async def main(world: virtual_time.World) -> None:
         host = FakeHypervisor(world.env(), Capacity(1, 64, 1, "QEMU", 7, "host"))
         await host.define(Domain(SERVER, "one", 64, 1, guest_agent=True))
         await host.start(SERVER)
@@ -29,7 +29,7 @@ def run(directory: Path, scenario: Callable[[Freezer, FakeHypervisor], Awaitable
         assert not host.machines[SERVER].frozen
         assert list(directory.iterdir()) == []
 
-    virtual.run(main)
+    virtual_time.run(main)
 
 
 def test_an_expired_lease_thaws_and_is_reported(tmp_path: Path) -> None:

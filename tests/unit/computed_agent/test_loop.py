@@ -11,8 +11,8 @@ import pytest
 from computed.agent.loop import HEARTBEAT_S, Orders
 from computed.contract import RUNNING, STOPPED
 from core.errors import Unavailable
-from tests.agent_site import AgentSite
-from tests.compute_site import IMAGE
+from tests.support.agent_harness import AgentSite
+from tests.support.compute_harness import IMAGE
 
 
 @pytest.fixture

@@ -16,8 +16,8 @@ from core.sql.clock import Clock
 from core.sql.database import SERVER_US, Changes, Connection, Database, changed, migrate
 from sim.block.crash import in_virtual_time
 from sim.env import SimEnv
-from tests.databases import opened
-from tests.postgres import PostgresServer
+from tests.support.databases import opened
+from tests.support.postgres import PostgresServer
 
 METADATA = sa.MetaData()
 PAIRS = sa.Table("pairs", METADATA, sa.Column("id", sa.String(8), primary_key=True))

@@ -14,7 +14,7 @@ import uvloop
 from core import limits
 from core.errors import Conflict
 from core.http.server import BodyTruncated, Request, Response
-from tests.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
+from tests.support.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
 
 
 @contextlib.asynccontextmanager

@@ -18,7 +18,7 @@ from core.http.forwarded import TrustedProxies
 from core.http.server import Request, Response
 from core.http.server_certificate import ServerCertificate
 from core.http.tls_transport import PIECE_BYTES, SILENT_RECORDS_MAX, TlsTransport
-from tests.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
+from tests.support.http_servers import each_server, is_engine, new_server  # noqa: F401 - a fixture
 from tests.unit.core.test_http import read_answer, run
 
 NOW = dt.datetime.now(dt.UTC)

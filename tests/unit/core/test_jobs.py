@@ -20,8 +20,8 @@ from core.sql import rows, sqlite
 from core.sql.columns import id_column, text_column
 from core.sql.database import Connection, Database
 from core.sql.rows import Row
-from tests.databases import MovableDatabase, opened
-from tests.identity_site import MovableEnv
+from tests.support.databases import MovableDatabase, opened
+from tests.support.identity_harness import MovableEnv
 
 METADATA = sa.MetaData()
 THINGS = sa.Table("things", METADATA, id_column(), text_column("state"))

@@ -12,7 +12,7 @@ from core.rpc import frame as framing
 from core.rpc import link
 from core.rpc.frame import Frame
 from core.rpc.link import LOST, FrameServer, Link, ServerConnection, short_path
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 KEY = b"the key of this installation...."
 ADDRESS = "tcp:o0:7000"

@@ -9,7 +9,7 @@ import logging
 import pytest
 
 from core.observability.log import FLUSH_S, AccessLog, JsonFormatter
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 
 def formatted(message: str, *arguments: object, error: bool = False) -> dict:

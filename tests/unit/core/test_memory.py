@@ -7,7 +7,7 @@ import contextlib
 from pathlib import Path
 
 from core.runtime.malloc_tuning import LOOK_S, give_back_when_quiet
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 PAGE_BYTES = 4096
 

@@ -16,7 +16,7 @@ from core.auth.revocation import RevocationList
 from core.auth.service_token import PROJECT_ID, ServiceIdentity
 from core.errors import Unavailable
 from core.http.server import HttpServer, Request, Response
-from tests.identity_site import MovableEnv
+from tests.support.identity_harness import MovableEnv
 
 
 def test_a_service_token_holds_and_is_renewed(tmp_path: Path) -> None:

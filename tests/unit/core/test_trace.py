@@ -16,7 +16,7 @@ from core.observability.metrics import Metrics
 from core.observability.trace import TRACE
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, Link, ServerConnection
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 KEY = b"the key of this installation...."
 ADDRESS = "tcp:disk:7000"

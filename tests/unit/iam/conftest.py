@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.databases import USUAL
-from tests.iam_site import IamSite
+from tests.support.databases import USUAL
+from tests.support.iam_harness import IamSite
 from tests.unit.authd.conftest import address
 
 

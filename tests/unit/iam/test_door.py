@@ -13,7 +13,7 @@ from core.http.server import Request
 from core.rpc.service_server import CALLER, request_of
 from core.rpc.service_wire import CallHead
 from proxy.iam_relay import ORIGIN, Origin, Relay, service_of
-from tests.iam_site import HOST, IamSite
+from tests.support.iam_harness import HOST, IamSite
 
 BODY = b"Action=GetCallerIdentity&Version=2011-06-15"
 SCOPE = b"AWS4-HMAC-SHA256 Credential=A/20261222/us-east-1/%s/aws4_request, SignedHeaders=host, Signature=0"

@@ -9,7 +9,7 @@ from urllib.parse import unquote
 import pytest
 
 from authd.credential.access_keys import holder_of, signer_of
-from tests.iam_site import IamSite, Key, document_of
+from tests.support.iam_harness import IamSite, Key, document_of
 
 READ = document_of(Action="s3:GetObject")
 

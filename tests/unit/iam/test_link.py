@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from core.errors import Unavailable
-from tests.iam_site import IamSite, Key
+from tests.support.iam_harness import IamSite, Key
 from tests.unit.authd.test_followers import WITHIN_S, Line, following
 from tests.unit.iam.test_sessions import key_of, role
 

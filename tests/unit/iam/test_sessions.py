@@ -9,7 +9,7 @@ import pytest
 from authd.accounts import sessions
 from authd.credential.access_keys import holder_of
 from proxy.access.condition import KEYS
-from tests.iam_site import IamSite, Key, document_of
+from tests.support.iam_harness import IamSite, Key, document_of
 from tests.unit.iam.test_iam import code, manager
 
 

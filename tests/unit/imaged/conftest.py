@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.databases import USUAL
-from tests.image_site import ImageSite
+from tests.support.databases import USUAL
+from tests.support.image_harness import ImageSite
 
 
 @pytest.fixture(params=USUAL)

@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
-from tests.image_site import ImageSite
+from tests.support.image_harness import ImageSite
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-image.md"
 ROW = re.compile(r"^\| `(?P<method>[A-Z]+) (?P<path>[^`]+)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)

@@ -12,7 +12,7 @@ from core.http.message import Body, BodyTruncated
 from core.http.server import Request
 from imaged.db import images
 from imaged.job_queue import JOBS
-from tests.image_site import MIB, OCTETS, ImageSite
+from tests.support.image_harness import MIB, OCTETS, ImageSite
 
 
 def patterned(size: int, seed: int = 7) -> bytes:

@@ -8,7 +8,7 @@ import pytest
 
 from imaged.formats.detect import bootable, detect, refusal
 from imaged.formats.finding import Finding, run
-from tests import disk_images as made
+from tests.support import disk_images as made
 
 MIB = made.MIB
 HOSTILE = {

@@ -16,7 +16,7 @@ from imaged.db import images
 from imaged.image_api import ImageAPI, Location
 from imaged.job_queue import JOBS
 from imaged.worker import SIDE_BY_SIDE
-from tests.image_site import MIB, PROJECTS, ImageSite
+from tests.support.image_harness import MIB, PROJECTS, ImageSite
 
 RAW = {"name": "made", "disk_format": "raw", "container_format": "bare"}
 

@@ -6,7 +6,7 @@ import uuid
 
 import pytest
 
-from tests.image_site import OCTETS, PROJECTS, ImageSite
+from tests.support.image_harness import OCTETS, PROJECTS, ImageSite
 
 BAD = "00000000-0000-4000-8000-000000000000"
 

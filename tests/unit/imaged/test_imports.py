@@ -12,9 +12,9 @@ from core.http.download import Download
 from core.sql.rows import Row
 from imaged.db import images
 from imaged.ingest.importer import telling
-from tests import disk_images as made
-from tests.image_site import MIB, OCTETS, PROJECTS, ImageSite
-from tests.web_server import WebServer
+from tests.support import disk_images as made
+from tests.support.image_harness import MIB, OCTETS, PROJECTS, ImageSite
+from tests.support.web_server import WebServer
 
 
 @pytest.fixture

@@ -6,7 +6,7 @@ import pytest
 
 from core.api.fault import Fault
 from imaged import limits, quota
-from tests.image_site import PROJECTS, ImageSite
+from tests.support.image_harness import PROJECTS, ImageSite
 
 
 def test_limits_of_a_project(site: ImageSite) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from imaged.metadefs.defaults import NAMESPACES, load
 from imaged.metadefs.schemas import CHECK_NAMESPACE
-from tests.image_site import ImageSite
+from tests.support.image_harness import ImageSite
 
 TOP = "/v2/metadefs/namespaces"
 CPU = {"title": "CPU", "type": "integer", "minimum": 1}

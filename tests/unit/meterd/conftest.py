@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.databases import USUAL
-from tests.gnocchi_site import GnocchiSite
-from tests.meter_site import MeterSite
-from tests.watched_metrics import WatchedMetrics
+from tests.support.databases import USUAL
+from tests.support.gnocchi_harness import GnocchiSite
+from tests.support.telemetry_harness import MeterSite
+from tests.support.watched_metrics import WatchedMetrics
 
 
 @pytest.fixture(scope="session")

@@ -14,8 +14,8 @@ from meterd.aggregates.reading import Window
 from meterd.contract import Incoming
 from meterd.local_measures import LocalMeasures
 from meterd.points import MemoryPoints
-from tests.gnocchi_site import GnocchiSite
-from tests.identity_site import Reply
+from tests.support.gnocchi_harness import GnocchiSite
+from tests.support.identity_harness import Reply
 
 HOURS = [{"timestamp": f"2020-01-01T0{hour}:00:00", "value": 2} for hour in range(4)]
 POLICY = {"name": "hour", "definition": [{"granularity": "1 hour", "points": 100}]}

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
 from meterd.alarms.app import routes_of
-from tests.meter_site import MeterSite
+from tests.support.telemetry_harness import MeterSite
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-alarming.md"
 ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)

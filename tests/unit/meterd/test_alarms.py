@@ -10,9 +10,9 @@ import pytest
 
 from core.api.context import RequestContext
 from core.auth.service_token import on_behalf
-from tests.alarm_definitions import METRIC, on_event, on_metrics, threshold
-from tests.compute_site import PROJECTS
-from tests.meter_site import MeterSite
+from tests.support.alarm_definitions import METRIC, on_event, on_metrics, threshold
+from tests.support.compute_harness import PROJECTS
+from tests.support.telemetry_harness import MeterSite
 
 SECRET = "http://169.254.169.254/signal/one/rsw1.abc"
 

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.alarm_definitions import threshold
-from tests.meter_site import MeterSite
+from tests.support.alarm_definitions import threshold
+from tests.support.telemetry_harness import MeterSite
 
 RESOURCE = "662e46f3-8c06-430c-8a9c-adcaedd1272c"
 OTHER = "662e46f3-8c06-430c-8a9c-adcaedd1272d"

@@ -13,10 +13,10 @@ from core.telemetry.batches import Batch, Reading
 from meterd.collection.chain import Chain
 from meterd.contract import SignedBatch
 from meterd.store.batches import JOINED_MIN, Label, RingBatches
-from tests.identity_site import MovableEnv
-from tests.local_cluster import POLICIES
-from tests.meter_site import KEY
 from tests.model.memory_store import MemoryStore
+from tests.support.identity_harness import MovableEnv
+from tests.support.local_cluster import POLICIES
+from tests.support.telemetry_harness import KEY
 
 DAY_S = 86_400
 OTHER_KEY = Ed25519PrivateKey.from_private_bytes(b"o" * 32)

@@ -15,8 +15,8 @@ from core.telemetry import batches
 from core.telemetry.batches import Batch, Reading
 from meterd.collection.pollsters import Levels
 from meterd.collection.settings import FILE
-from tests.compute_site import PROJECTS
-from tests.meter_site import KEY, MeterSite
+from tests.support.compute_harness import PROJECTS
+from tests.support.telemetry_harness import KEY, MeterSite
 
 
 @pytest.fixture

@@ -15,9 +15,9 @@ from meterd.points import MemoryPoints, Points
 from meterd.store import ACCOUNT
 from meterd.store.points import RingPoints
 from store.record import ListQuery
-from tests.identity_site import MovableEnv
-from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
+from tests.support.identity_harness import MovableEnv
+from tests.support.local_cluster import POLICIES
 
 METRICS = [f"{number}0000000-0000-4000-8000-000000000000" for number in range(6)]
 

@@ -12,9 +12,9 @@ import pytest
 from core.errors import Corrupt, RingstackError, Unavailable, UnknownOutcome
 from meterd.contract import Incoming
 from meterd.store.points import RingPoints
-from tests.identity_site import MovableEnv
-from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
+from tests.support.identity_harness import MovableEnv
+from tests.support.local_cluster import POLICIES
 
 CLIENTS, ROUNDS = 5, 25
 

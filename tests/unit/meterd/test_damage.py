@@ -12,9 +12,9 @@ from core.errors import Corrupt, Unavailable
 from meterd.contract import Incoming
 from meterd.store.entry import SUM
 from meterd.store.points import RingPoints
-from tests.identity_site import MovableEnv
-from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
+from tests.support.identity_harness import MovableEnv
+from tests.support.local_cluster import POLICIES
 
 A, B = "a0000000-0000-4000-8000-000000000000", "b0000000-0000-4000-8000-000000000000"
 TIMES = [1, 5, 7]

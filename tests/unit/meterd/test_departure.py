@@ -12,9 +12,9 @@ from authd.resource import domains, projects
 from core.sql import rows
 from meterd import tables
 from meterd.alarms.evaluator import Evaluator
-from tests.alarm_definitions import on_event, on_metrics
-from tests.compute_site import PROJECTS
-from tests.meter_site import MeterSite
+from tests.support.alarm_definitions import on_event, on_metrics
+from tests.support.compute_harness import PROJECTS
+from tests.support.telemetry_harness import MeterSite
 from tests.unit.meterd.test_alarms_on_metrics import OTHER, RESOURCE, measured
 from tests.unit.meterd.test_series import send
 

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from meterd.alarms.evaluation import Decision, Statistics, decide
-from tests.alarm_definitions import threshold
+from tests.support.alarm_definitions import threshold
 
 UNKNOWN = "insufficient data"
 

@@ -12,10 +12,10 @@ from core.errors import Unavailable
 from core.sql import rows
 from meterd.alarms import alarms, evaluator
 from meterd.alarms.evaluator import Evaluator
-from tests.alarm_definitions import METRIC, on_event, on_metrics, threshold
-from tests.compute_site import PROJECTS
-from tests.meter_site import MeterSite
-from tests.watched_metrics import WatchedMetrics
+from tests.support.alarm_definitions import METRIC, on_event, on_metrics, threshold
+from tests.support.compute_harness import PROJECTS
+from tests.support.telemetry_harness import MeterSite
+from tests.support.watched_metrics import WatchedMetrics
 
 DAY_S = 86_400
 

@@ -19,10 +19,10 @@ from meterd.alarms import events, notifier
 from meterd.alarms.evaluator import Evaluator
 from meterd.alarms.event import fits
 from meterd.alarms.event_types import KINDS
-from tests.alarm_definitions import on_event
-from tests.compute_below import IMAGE
-from tests.meter_site import MeterSite
-from tests.webhook import Webhook
+from tests.support.alarm_definitions import on_event
+from tests.support.compute_dependencies import IMAGE
+from tests.support.telemetry_harness import MeterSite
+from tests.support.webhook import Webhook
 
 EVENT = {
     "message_id": "one",

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from meterd.metrics.app import sweep
-from tests.gnocchi_site import GnocchiSite
+from tests.support.gnocchi_harness import GnocchiSite
 
 MINUTE = {"name": "minute", "definition": [{"granularity": "1 minute", "points": 3}]}
 FOUR = [{"timestamp": f"2020-01-01T00:0{number}:30", "value": number} for number in range(4)]

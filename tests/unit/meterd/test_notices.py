@@ -12,13 +12,13 @@ import pytest
 
 from core.errors import Unavailable
 from meterd.alarms.notifier import NOT_ALLOWED
-from tests.alarm_definitions import on_metrics
-from tests.compute_below import IMAGE, NETWORK
-from tests.compute_site import PROJECTS
-from tests.meter_site import MeterSite
-from tests.stack_site import resource, template_of
-from tests.watched_metrics import WatchedMetrics
-from tests.webhook import Webhook
+from tests.support.alarm_definitions import on_metrics
+from tests.support.compute_dependencies import IMAGE, NETWORK
+from tests.support.compute_harness import PROJECTS
+from tests.support.orchestration_harness import resource, template_of
+from tests.support.telemetry_harness import MeterSite
+from tests.support.watched_metrics import WatchedMetrics
+from tests.support.webhook import Webhook
 
 HIGH, LOW = (60, 70), (10, 20)
 

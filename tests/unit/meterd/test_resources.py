@@ -9,7 +9,7 @@ from typing import Any
 from core.sql import rows
 from meterd import tables
 from meterd.metrics import quota
-from tests.gnocchi_site import GnocchiSite
+from tests.support.gnocchi_harness import GnocchiSite
 
 VOLUME = {"display_name": "disk", "volume_type": "fast"}
 

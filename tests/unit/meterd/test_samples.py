@@ -16,9 +16,9 @@ from meterd.alarms.alarms import time_text
 from meterd.collection.resource_registry import Measured, Register, Thing
 from meterd.collection.settings import SettingsFile
 from meterd.samples.api import Samples
-from tests.compute_site import PROJECTS
-from tests.identity_site import Reply
-from tests.meter_site import MeterSite
+from tests.support.compute_harness import PROJECTS
+from tests.support.identity_harness import Reply
+from tests.support.telemetry_harness import MeterSite
 
 START_US, MINUTE_US = 1_700_000_000_000_000, 60_000_000
 SIZES = {"a": ("demo", (1, 2, 4, 8)), "b": ("demo", (10, 20)), "c": ("other", (100,))}

@@ -18,10 +18,10 @@ from meterd.prometheus import remote_write, series
 from meterd.prometheus.scrape import Measured, Scrape
 from meterd.prometheus.series import Sight
 from meterd.promql.errors import QueryRefused
-from tests.compute_site import PROJECTS, NearLink
-from tests.identity_site import Reply
-from tests.meter_site import MeterSite
-from tests.remote_write import encoded
+from tests.support.compute_harness import PROJECTS, NearLink
+from tests.support.identity_harness import Reply
+from tests.support.remote_write import encoded
+from tests.support.telemetry_harness import MeterSite
 
 UP = {"__name__": "up", "job": "web"}
 FORM = "application/x-www-form-urlencoded"

@@ -5,11 +5,11 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-from tests.alarm_definitions import METRIC
-from tests.compute_below import IMAGE, NETWORK
-from tests.meter_site import MeterSite
-from tests.stack_site import resource, template_of
-from tests.watched_metrics import WatchedMetrics
+from tests.support.alarm_definitions import METRIC
+from tests.support.compute_dependencies import IMAGE, NETWORK
+from tests.support.orchestration_harness import resource, template_of
+from tests.support.telemetry_harness import MeterSite
+from tests.support.watched_metrics import WatchedMetrics
 
 METHOD = {"aggregation_method": "mean", "threshold": 5}
 OF_ONE = {"metric": "cpu", "resource_id": "a", "resource_type": "instance", **METHOD}

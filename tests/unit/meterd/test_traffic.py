@@ -22,9 +22,9 @@ from meterd.collection.settings import SettingsFile
 from meterd.service import Account
 from proxy.traffic import PLACE, Traffic
 from store.record import Draft, ObjectName
-from tests.alarm_definitions import threshold
-from tests.compute_site import PROJECTS
-from tests.meter_site import MeterLink, MeterSite
+from tests.support.alarm_definitions import threshold
+from tests.support.compute_harness import PROJECTS
+from tests.support.telemetry_harness import MeterLink, MeterSite
 from tests.unit.meterd.test_series import ask
 
 DEMO = PROJECTS["demo"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from meterd.collection import periodic_lease
-from tests.meter_site import MeterSite
+from tests.support.telemetry_harness import MeterSite
 
 
 def test_a_turn_comes_once_in_an_interval(site: MeterSite) -> None:

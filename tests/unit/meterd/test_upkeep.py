@@ -18,9 +18,9 @@ from meterd.store.manifest import Manifest
 from meterd.store.merging import merge_from, parts_of
 from meterd.store.points import RingPoints
 from store.record import ListQuery
-from tests.identity_site import MovableEnv
-from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
+from tests.support.identity_harness import MovableEnv
+from tests.support.local_cluster import POLICIES
 
 A, B = "a0000000-0000-4000-8000-000000000000", "b0000000-0000-4000-8000-000000000000"
 SECOND_NS = 10**9

@@ -11,8 +11,8 @@ import pytest
 from core.errors import Refused
 from core.sql.rows import Row
 from meterd.accounting.prices import FILE, charges, prices_of
-from tests.compute_site import PROJECTS
-from tests.meter_site import MeterSite
+from tests.support.compute_harness import PROJECTS
+from tests.support.telemetry_harness import MeterSite
 
 HOUR_US = 3_600_000_000
 LEAP_S = 1000  # smaller steps of a clock are made up slowly

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.network_site import NetworkSite
+from tests.support.network_harness import NetworkSite
 
 
 @pytest.fixture

@@ -14,8 +14,8 @@ from core.sql.database import Database
 from networkd.hostsync import hosts
 from networkd.hostsync.hosts import Look
 from networkd.service import Service
-from tests.network_site import NetworkSite
-from tests.postgres import PostgresServer
+from tests.support.network_harness import NetworkSite
+from tests.support.postgres import PostgresServer
 
 HOSTS = ("node1", "node2", "node3")
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
 from networkd.api.extensions import EXTENSIONS
-from tests.network_site import NetworkSite
+from tests.support.network_harness import NetworkSite
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-network.md"
 ROW = re.compile(r"^\| `(?P<operation>[A-Z]+ /[^`]*)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)

@@ -17,8 +17,8 @@ from networkd.plan.host_config import Ground
 from networkd.plan.state import plan
 from networkd.tables import host as tables
 from networkd.tables import metadata
-from tests.network_ports import do
-from tests.network_site import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkSite
+from tests.support.network_ports import do
 
 GROUND = Ground("rs-00000000", tunnel_address="192.0.2.1")
 

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from networkd.contract import HostState
-from tests.network_site import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkSite
 
 
 def bind(site: NetworkSite, port: Item, host: str) -> Item:

@@ -17,8 +17,8 @@ from networkd.db.ports import Wish
 from networkd.ipam.addresses import Choice, Space
 from networkd.ipam.allocation import free_in
 from networkd.port_api import Binding
-from tests.network_ports import Act, do
-from tests.network_site import PROJECTS, Item, NetworkSite
+from tests.support.network_harness import PROJECTS, Item, NetworkSite
+from tests.support.network_ports import Act, do
 
 HOSTS, PORTS = 100, 10_000
 BASE = ipaddress.IPv4Address("10.9.0.2")

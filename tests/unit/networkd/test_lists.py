@@ -6,7 +6,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.network_site import NetworkSite
+from tests.support.network_harness import NetworkSite
 
 
 def names(site: NetworkSite, query: str) -> list[str]:

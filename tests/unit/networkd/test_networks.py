@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.network_site import NetworkSite
+from tests.support.network_harness import NetworkSite
 
 TYPE, PHYSICAL = "provider:network_type", "provider:physical_network"
 NUMBER = "provider:segmentation_id"

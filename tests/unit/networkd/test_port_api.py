@@ -12,8 +12,8 @@ from core.errors import Conflict, NotFound, Refused
 from core.sql.callbacks import Event
 from core.sql.database import Connection
 from networkd.port_api import Binding, PortAPI
-from tests.network_ports import ON_NODE1, created, do
-from tests.network_site import PROJECTS, NetworkSite
+from tests.support.network_harness import PROJECTS, NetworkSite
+from tests.support.network_ports import ON_NODE1, created, do
 
 ON_NODE2 = Binding("server-1", "compute:nova", "node2")
 ANOTHER = Binding("server-2", "compute:nova", "node1")

@@ -8,7 +8,7 @@ from networkd import security
 from networkd.contract import Rule
 from networkd.plan import groups
 from networkd.protocols import NUMBERS
-from tests.network_site import NetworkSite
+from tests.support.network_harness import NetworkSite
 
 
 @pytest.mark.parametrize("version", [4, 6])

@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from networkd.port_api import Binding
-from tests.network_ports import created, do
-from tests.network_site import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkSite
+from tests.support.network_ports import created, do
 
 
 def address_of(port: Item) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from networkd.db.quotas import DEFAULTS
-from tests.network_site import NetworkSite
+from tests.support.network_harness import NetworkSite
 
 OWN = "d" * 32
 

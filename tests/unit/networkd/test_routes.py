@@ -7,7 +7,7 @@ import pytest
 from core.api.route import OWN, PUBLIC
 from networkd.api.extensions import EXTENSIONS
 from networkd.rules import RULES
-from tests.network_site import NetworkSite
+from tests.support.network_harness import NetworkSite
 
 OPEN = {("GET", "/")}  # discovery needs no token
 

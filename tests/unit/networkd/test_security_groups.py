@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.network_site import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkSite
 
 
 def kind_of(reply: Any) -> str:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.network_site import NetworkSite
+from tests.support.network_harness import NetworkSite
 
 
 def refused(site: NetworkSite, **attributes: Any) -> str:

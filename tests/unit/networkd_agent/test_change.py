@@ -12,7 +12,7 @@ from networkd.plan.host_config import Ground
 from networkd.plan.plan import Table
 from networkd.plan.state import plan
 from networkd.plan.step import Rules, transaction
-from tests.network_states import states
+from tests.support.network_states import states
 
 GROUND = Ground("rs-12345678", tunnel_address="192.0.2.1")
 NAMES = re.compile(r"(?:jump|goto) (\w+)|@(\w+)(?![\w,])")  # `@th,64,8` is no name

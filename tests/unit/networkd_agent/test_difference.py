@@ -19,7 +19,7 @@ from networkd.plan.step import (
     SetLink,
     SetRoute,
 )
-from tests.network_states import states
+from tests.support.network_states import states
 from tests.unit.networkd_agent.model_kernel import ModelKernel
 
 HOST = "rs-12345678"

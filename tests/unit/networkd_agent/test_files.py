@@ -20,7 +20,7 @@ from networkd.agent.dnsmasq import (
 )
 from networkd.contract import Address, DhcpOption, Network, Port, Route, Router, RouterPort, Subnet
 from networkd.plan import dhcp, router_advertisements
-from tests.network_states import uuid
+from tests.support.network_states import uuid
 
 NET, SUB, SUB6 = uuid(1, 1), uuid(2, 1), uuid(3, 1)
 OWN = Port(

@@ -32,7 +32,7 @@ from networkd.plan.metadata_ports import Askers
 from networkd.plan.plan import MACHINE, Link, Listener, Plan, Space
 from networkd.plan.plan import Path as Way
 from networkd.plan.state import plan
-from tests.network_states import uuid
+from tests.support.network_states import uuid
 
 HOST = "rs-12345678"
 NET, SUB, GROUP = uuid(1, 1), uuid(2, 1), uuid(7, 1)

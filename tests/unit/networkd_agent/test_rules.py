@@ -21,7 +21,7 @@ from networkd.contract import (
 from networkd.plan import conntrack_limits, groups, host_firewall, nat, port_security, reverse_path
 from networkd.plan.host_config import Ground
 from networkd.plan.plan import VXLAN, Link
-from tests.network_states import uuid
+from tests.support.network_states import uuid
 
 MAC = "fa:16:3e:00:00:01"
 PORT = Port(uuid(5, 1), uuid(1, 1), MAC, (Address(uuid(2, 1), "10.0.0.5"),), "compute:nova")

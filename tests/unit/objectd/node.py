@@ -21,7 +21,7 @@ from ring.build import build
 from ring.epoch import Epoch
 from sim.disk import Platter, SimDisk
 from tests.model import rings
-from tests.virtual import World
+from tests.support.virtual_time import World
 
 KEY = b"key of the installation"
 ADDRESS = "tcp:o0:7000"

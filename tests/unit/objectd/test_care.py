@@ -25,8 +25,8 @@ from objectd.main import commit_often, probe
 from objectd.maintenance import compact
 from objectd.maintenance.device_recovery import Care
 from sim.disk import Platter, SimDisk
+from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import IDENTITY, Node, ballot, body_parts
-from tests.virtual import World, run
 
 
 @pytest.fixture(autouse=True)

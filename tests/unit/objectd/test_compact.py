@@ -16,9 +16,9 @@ from objectd.device import FULL_RESERVE_BYTES, Device
 from objectd.maintenance import compact
 from objectd.maintenance.compact import Candidate, choose
 from objectd.rpc.ring import forget_partition
+from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
 from tests.unit.objectd.test_server import on_node
-from tests.virtual import World, run
 
 BIG = b"x" * MIB
 

@@ -21,7 +21,7 @@ from ring.epoch import Epoch
 from sim.cluster import PART_POWER, SEED, make_draft
 from sim.disk import Platter, SimDisk
 from sim.env import SimEnv
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 STAYING, JOINING = 2, 4
 

@@ -13,8 +13,8 @@ from objectd import wire
 from objectd.device import Device
 from objectd.index import rows
 from tests.model.device_state import check_tallies
+from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import Node, ballot, body_parts
-from tests.virtual import World, run
 
 PARTITIONS = 4  # of the test node: part power 2
 

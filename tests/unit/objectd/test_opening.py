@@ -24,8 +24,8 @@ from ring.build import build, build_all
 from ring.draft import Draft
 from ring.store import RingStore, local_devices
 from tests.model import rings
-from tests.small_disk import fill, small_disk
-from tests.virtual import World, run
+from tests.support.small_disk import fill, small_disk
+from tests.support.virtual_time import World, run
 
 IDENTITY = DeviceIdentity(3, "d3", "ours", 10, 7)
 

@@ -12,8 +12,8 @@ from objectd.state import RING, STATE, read_state
 from ring.build import build
 from ring.epoch import Epoch
 from sim.disk import SimDisk
+from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import DRAFT, Node
-from tests.virtual import World, run
 
 FIRST = build(dataclasses.replace(DRAFT, devices=DRAFT.devices[1:]), None).epoch
 JOINT = build(DRAFT, FIRST).joint

@@ -18,8 +18,8 @@ from objectd.log import record as records
 from objectd.maintenance import compact
 from objectd.maintenance.scrub import POSITION, Scrub
 from tests.model.device_state import check_tallies
+from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
-from tests.virtual import World, run
 
 SEGMENT = "log/00000001.seg"
 

@@ -7,8 +7,8 @@ import asyncio
 from core.ballot import clock_of
 from objectd import wire
 from objectd.index import rows
+from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
-from tests.virtual import World, run
 
 
 def on_node(work) -> None:

@@ -22,8 +22,8 @@ from objectd.index import rows
 from objectd.index.listing import SKIPS_MAX
 from objectd.index.memory import MemoryIndex
 from objectd.maintenance.verify import verify_device
+from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import RANGE, Node, ballot, body_parts
-from tests.virtual import World, run
 
 
 def on_node(work, index=None):

@@ -20,9 +20,9 @@ from proxy.s3.app import S3Front
 from proxy.swift.app import SwiftFront
 from ring.policy import Policy
 from store.record import ObjectName
-from tests.encrypted import encrypted
 from tests.model.memory_store import MemoryStore
-from tests.static_gate import RootCredentials, StaticGate
+from tests.support.encrypted_store import encrypted
+from tests.support.static_authenticator import RootCredentials, StaticGate
 from tests.unit.proxy.test_authorisation import HOST, OWN, PEOPLE, person
 from tests.unit.proxy_s3.signer import Signer
 

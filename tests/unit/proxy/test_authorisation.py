@@ -22,7 +22,7 @@ from proxy.swift.app import SwiftFront
 from ring.policy import Policy
 from store.record import Draft, ObjectName
 from tests.model.memory_store import MemoryStore
-from tests.static_gate import RootCredentials, StaticGate
+from tests.support.static_authenticator import RootCredentials, StaticGate
 from tests.unit.proxy_s3.signer import Signer
 
 OWN = "AUTH_own"

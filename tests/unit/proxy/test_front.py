@@ -20,7 +20,7 @@ from proxy.router import Front, is_swift
 from proxy.s3.app import S3Front
 from proxy.swift.app import SwiftFront
 from tests.model.memory_store import MemoryStore
-from tests.static_gate import RootCredentials, StaticGate
+from tests.support.static_authenticator import RootCredentials, StaticGate
 
 CANARY = "canary-7f3a"
 

@@ -19,8 +19,8 @@ from proxy.encryption.master_keys import (
     StoredKeys,
     keys_of,
 )
-from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
+from tests.support.local_cluster import POLICIES
 
 ENV = RealEnv()
 SALT = b"s" * 16

@@ -20,7 +20,7 @@ from proxy.encryption.master_keys import FixedMasters, StoredKeys
 from proxy.encryption.store import Asked, EncryptedStore
 from store.cluster_store import ClusterStore
 from store.record import PARTS, UPLOADS, BodyDigest, Draft, Found, ObjectName, PartMark
-from tests.local_cluster import LocalCluster
+from tests.support.local_cluster import LocalCluster
 
 A, C = "AUTH_test", "safe"
 WORD = b"The eagle lands at noon. "

@@ -6,7 +6,7 @@ import asyncio
 
 from core.limits import MIB
 from store.repair.throttle import BUSY_BYTES_S_MIN, BUSY_CALLS_S, CALM_S, LATE_S, Pace
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 
 async def took_s(pace: Pace, byte_count: int, workers: int = 4) -> float:

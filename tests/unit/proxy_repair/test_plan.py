@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from objectd import wire
 from store.repair.plan import Give, Table, piece_work, range_work
-from tests.local_cluster import ring_of
+from tests.support.local_cluster import ring_of
 
 EPOCH = ring_of([f"unix:/s{number}" for number in range(6)])
 REPLICATED, CODED = 0, 1

@@ -19,7 +19,7 @@ from store.layout import layout_of
 from store.record import BodyDigest, Draft, ObjectName
 from store.repair.agent import Done, heal, one_pass
 from store.repair.throttle import Pace
-from tests.local_cluster import LocalCluster
+from tests.support.local_cluster import LocalCluster
 
 ACCOUNT = "AUTH_repair"
 CONTAINERS = {"plain": "replicated-3", "coded": "erasure-2-1", "zfec": "zfec-2-1"}

@@ -11,7 +11,7 @@ from objectd import wire
 from sim.cluster import SimCluster
 from sim.faults import quiet
 from store.record import Draft, ObjectName
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 ACCOUNT, CONTAINER = "AUTH_repair", "written"
 EMPTY = Draft("text/plain", {}, etag=hashlib.md5(b"").hexdigest())

@@ -18,7 +18,7 @@ from proxy.s3.xml import Node
 from proxy.s3.xml import parse as parse_xml
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
-from tests.static_gate import RootCredentials, StaticGate
+from tests.support.static_authenticator import RootCredentials, StaticGate
 from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, SHA256, Signer, Wire
 
 POLICIES = (Policy(0, "default", "replicated", replicas=3, is_default=True),)

@@ -16,7 +16,7 @@ from proxy.s3.call import Call
 from proxy.s3.errors import S3Error
 from proxy.s3.route import Target
 from proxy.s3.sigv4 import unsigned
-from tests.static_gate import StaticGate
+from tests.support.static_authenticator import StaticGate
 from tests.unit.proxy_s3.signer import Wire
 from tests.unit.proxy_s3.site import CREDENTIALS
 from tests.unit.proxy_s3.test_object_api import refusal

@@ -7,8 +7,8 @@ from botocore.exceptions import ClientError
 from lxml import etree
 
 from core.real import RealEnv
-from tests.encrypted import encrypted as encrypting
 from tests.model.memory_store import MemoryStore
+from tests.support.encrypted_store import encrypted as encrypting
 from tests.unit.proxy_s3.site import POLICIES, Site
 
 ARN = "arn:aws:kms:us-east-1:123456789012:alias/default"

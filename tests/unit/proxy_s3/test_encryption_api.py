@@ -12,8 +12,8 @@ from core.real import RealEnv
 from proxy.encryption.bucket_default import Default
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
 from store.record import ObjectName
-from tests.encrypted import encrypted
 from tests.model.memory_store import MemoryStore
+from tests.support.encrypted_store import encrypted
 from tests.unit.proxy_s3.site import CREDENTIALS, POLICIES, Site
 from tests.unit.proxy_s3.test_denied_doors import rule as put_policy
 from tests.unit.proxy_s3.test_denied_doors import statement

@@ -10,7 +10,7 @@ from botocore.exceptions import ClientError
 
 from proxy.s3.errors import S3Error
 from proxy.s3.sigv4 import with_query
-from tests.stalling import stall
+from tests.support.stalled_client import stall
 from tests.unit.proxy_s3.signer import (
     HEADER,
     QUERY,

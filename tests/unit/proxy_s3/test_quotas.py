@@ -9,8 +9,8 @@ from botocore.exceptions import ClientError
 
 from core.real import RealEnv
 from proxy.quota import Quotas
-from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
+from tests.support.local_cluster import POLICIES
 from tests.unit.proxy_s3.signer import UNSIGNED
 from tests.unit.proxy_s3.site import CREDENTIALS, Site
 from tests.unit.proxy_s3.test_multipart_api import BIG

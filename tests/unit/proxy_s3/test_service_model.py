@@ -16,8 +16,8 @@ from lxml import etree
 from core.real import RealEnv
 from proxy.s3.errors import MESSAGES
 from proxy.s3.route import OPERATIONS
-from tests.encrypted import encrypted
 from tests.model.memory_store import MemoryStore
+from tests.support.encrypted_store import encrypted
 from tests.unit.proxy_s3.site import POLICIES, Site
 
 MODEL = botocore.session.get_session().get_service_model("s3")

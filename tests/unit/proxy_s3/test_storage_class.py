@@ -13,8 +13,8 @@ from core.real import RealEnv
 from proxy.s3.expiration import Counts, Expiration
 from proxy.s3.lifecycle import DAY_US
 from proxy.s3.storage_class import checked, onward
-from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
+from tests.support.local_cluster import POLICIES
 from tests.unit.proxy_s3.site import Site
 
 CLASSES = {"STANDARD_IA": "erasure-2-1", "GLACIER_IR": "zfec-2-1"}

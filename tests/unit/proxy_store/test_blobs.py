@@ -15,7 +15,7 @@ from objectd.device import FULL_RESERVE_BYTES
 from store.device_health import FULL_FOR_S
 from store.hedged_read import HEDGE_S
 from store.record import Draft, ObjectName
-from tests.local_cluster import LocalCluster
+from tests.support.local_cluster import LocalCluster
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, pieces, where
 
 DATA = random.Random(5).randbytes(STRIPE_BYTES + 300_000)

@@ -19,7 +19,7 @@ from store.layout import FRAGMENT_BYTES_MIN, WHOLE, layout_of, whole_bytes_max
 from store.record import Extent
 from store.repair.agent import Done, one_pass
 from store.repair.throttle import Pace
-from tests.local_cluster import LocalCluster
+from tests.support.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.usefixtures("patient_reads")
 

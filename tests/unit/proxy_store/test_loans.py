@@ -14,7 +14,7 @@ from core.shared_memory import open_memory
 from objectd import wire
 from store.contract import Draft, ObjectName
 from store.shared_memory import LENT_BYTES_MIN, LOANS_MAX, Loans
-from tests.local_cluster import KEY, LocalCluster
+from tests.support.local_cluster import KEY, LocalCluster
 
 BODY = random.Random(5).randbytes(9_000_000)
 PUT = wire.PutBlob(b"b" * 16, 0, b"r" * 16, LENT_BYTES_MIN, b"")

@@ -9,7 +9,7 @@ from store.cluster_store import ClusterStore
 from store.names import PART_LOOK_S
 from store.record import VERSIONS, Draft, ListQuery, ObjectName
 from store.registers import Register
-from tests.local_cluster import LocalCluster
+from tests.support.local_cluster import LocalCluster
 
 A, C = "AUTH_test", "photos"
 K = ObjectName(A, C, "key")

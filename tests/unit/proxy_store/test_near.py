@@ -15,8 +15,8 @@ from objectd.maintenance import compact
 from store.contract import Draft, ObjectName
 from store.local_files import LOOK_S, SharedFiles
 from store.record import Found
-from tests.local_cluster import LocalCluster
-from tests.virtual import run as run_virtually
+from tests.support.local_cluster import LocalCluster
+from tests.support.virtual_time import run as run_virtually
 
 pytestmark = pytest.mark.usefixtures("patient_reads")
 

@@ -9,8 +9,8 @@ from proxy import expirer
 from store import names, reaper
 from store.reaper import Reaper
 from store.record import Draft, Extent, ObjectRecord
+from tests.support.virtual_time import World, run
 from tests.unit.proxy_store.cloud import Cloud, now_s, on_cloud, where
-from tests.virtual import World, run
 
 
 class Drops:

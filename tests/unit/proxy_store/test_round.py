@@ -11,7 +11,7 @@ from objectd import wire
 from store.cluster import Target
 from store.majority import plain
 from store.round import SLOW_FOR_S, Round, preferred
-from tests.virtual import World, run
+from tests.support.virtual_time import World, run
 
 
 class FakeLink:

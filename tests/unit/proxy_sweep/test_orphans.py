@@ -20,7 +20,7 @@ from store.cluster import Target
 from store.record import Draft, ObjectName, ObjectRecord
 from store.repair.throttle import Pace
 from store.sweep.orphans import Orphans, Swept
-from tests.local_cluster import LocalCluster
+from tests.support.local_cluster import LocalCluster
 from tests.unit.proxy_repair.test_repair import draft, make_containers, pieces, repair
 
 ACCOUNT = "AUTH_repair"

@@ -15,7 +15,7 @@ from store.record import ObjectName
 from store.registers import _Attempt
 from store.repair.throttle import Pace
 from store.sweep.tombstones import EVERYTHING, Reclaimed, Tombstones
-from tests.local_cluster import LocalCluster
+from tests.support.local_cluster import LocalCluster
 from tests.unit.proxy_repair.test_repair import draft, make_containers, pieces, repair
 
 ACCOUNT = "AUTH_repair"

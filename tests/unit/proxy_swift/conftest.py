@@ -15,7 +15,7 @@ from proxy.swift.app import SwiftFront
 from ring.policy import Policy
 from store.contract import Store
 from tests.model.memory_store import MemoryStore
-from tests.static_gate import RootCredentials, StaticGate
+from tests.support.static_authenticator import RootCredentials, StaticGate
 from tests.unit.proxy_swift.wire import Client
 
 POLICIES = (

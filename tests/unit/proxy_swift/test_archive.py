@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.static_gate import Claims, seal
+from tests.support.static_authenticator import Claims, seal
 
 MARKER = "application/x-deleted;swift_versions_deleted=1"
 

@@ -12,7 +12,7 @@ from proxy.encryption.envelope import CUSTOMER, KMS, Method
 from proxy.encryption.store import Asked, EncryptedStore
 from proxy.swift.app import SwiftFront
 from store.record import Draft, ObjectName
-from tests.encrypted import encrypted
+from tests.support.encrypted_store import encrypted
 from tests.unit.proxy_swift.conftest import Site
 
 TEXT = b"plain text"

@@ -9,7 +9,7 @@ import time
 import pytest
 
 from proxy.access.principal import canonical_id
-from tests.static_gate import Claims, seal
+from tests.support.static_authenticator import Claims, seal
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ import pytest
 from proxy.swift import quota
 from proxy.swift.errors import SwiftError
 from store.record import Draft, ObjectName, PartMark
-from tests.stalling import stall
+from tests.support.stalled_client import stall
 
 KEY = "secret"
 

@@ -9,9 +9,9 @@ import pytest
 
 from authd.app import make_app, open_authority
 from authd.bootstrap import Plan, bootstrap
-from tests.compute_site import PROJECTS
-from tests.identity_site import ADDRESS
-from tests.stack_site import StackSite
+from tests.support.compute_harness import PROJECTS
+from tests.support.identity_harness import ADDRESS
+from tests.support.orchestration_harness import StackSite
 
 
 @pytest.fixture(scope="session")

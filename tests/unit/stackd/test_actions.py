@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from tests.compute_site import IMAGE, NETWORK
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.compute_harness import IMAGE, NETWORK
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 
 
 def act(site: StackSite, action: str, name: str = "one") -> str:

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.compute_site import PROJECTS
-from tests.stack_site import StackSite, ask, resource, template_of
+from tests.support.compute_harness import PROJECTS
+from tests.support.orchestration_harness import StackSite, ask, resource, template_of
 
 HOME, ADMIN = PROJECTS["demo"], "demo:admin"
 PEOPLE = {

@@ -10,9 +10,16 @@ import pytest
 
 from core.api.context import RequestContext
 from core.auth.service_token import on_behalf
-from tests.compute_site import PROJECTS
-from tests.stack_site import ADMIN as ADMINS
-from tests.stack_site import StackSite, ask, for_test, resource, store_template, template_of
+from tests.support.compute_harness import PROJECTS
+from tests.support.orchestration_harness import ADMIN as ADMINS
+from tests.support.orchestration_harness import (
+    StackSite,
+    ask,
+    for_test,
+    resource,
+    store_template,
+    template_of,
+)
 
 HOME, ADMIN = PROJECTS["demo"], "demo:admin"
 MALLORY = resource("OS::Keystone::User", name="mallory", password="secret-of-mallory")

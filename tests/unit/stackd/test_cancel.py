@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from stackd.engine.converge import Change
-from tests.stack_site import StackSite, for_test, resource, slow, template_of
+from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
 from tests.unit.stackd import test_deployments
 from tests.unit.stackd.test_actions import act
 from tests.unit.stackd.test_going_back import around, begin, everywhere, version

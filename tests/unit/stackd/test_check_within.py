@@ -9,8 +9,8 @@ import pytest
 
 from stackd.template.hot import loaded
 from stackd.validation import nested
-from tests.compute_site import IMAGE, NETWORK
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.compute_harness import IMAGE, NETWORK
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 
 LATER = {"get_attr": ["first", "output"]}
 TYPO, NO_TYPE = for_test(valeu="a"), resource("OS::Heat::TestResorce")

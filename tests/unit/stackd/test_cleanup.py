@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.compute_site import IMAGE
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.compute_harness import IMAGE
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 from tests.unit.stackd.test_going_back import around, version
 from tests.unit.stackd.test_restoration import volumes_of
 from tests.unit.stackd.test_schemas import ids, server

@@ -24,8 +24,8 @@ from stackd.resources.amazon_compute import fitting
 from stackd.template.definition import Design, Wanted
 from stackd.template.functions import UNKNOWN
 from stackd.template.hot import loaded
-from tests.compute_site import IMAGE, PROJECTS
-from tests.stack_site import StackSite, store_template
+from tests.support.compute_harness import IMAGE, PROJECTS
+from tests.support.orchestration_harness import StackSite, store_template
 
 FACTS = {"OS::stack_name": "s", "OS::stack_id": "i", "OS::project_id": "p"}
 ONE = {"One": {"Type": "OS::Heat::TestResource"}}

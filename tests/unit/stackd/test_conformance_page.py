@@ -7,7 +7,7 @@ from pathlib import Path
 
 from core.api.route import PUBLIC
 from stackd.resources.registry import KINDS
-from tests.stack_site import StackSite
+from tests.support.orchestration_harness import StackSite
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-orchestration.md"
 ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from core.api.client import Reply
-from tests.compute_site import PROJECTS
-from tests.stack_site import StackSite, resource, template_of
+from tests.support.compute_harness import PROJECTS
+from tests.support.orchestration_harness import StackSite, resource, template_of
 
 DEMO = PROJECTS["demo"]
 KIND = "OS::Swift::Container"

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import Killed
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.compute_harness import Killed
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 
 
 def template(word: str) -> dict[str, Any]:

@@ -15,8 +15,15 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import IMAGE, PROJECTS
-from tests.stack_site import StackSite, ask, for_test, resource, slow, template_of
+from tests.support.compute_harness import IMAGE, PROJECTS
+from tests.support.orchestration_harness import (
+    StackSite,
+    ask,
+    for_test,
+    resource,
+    slow,
+    template_of,
+)
 from tests.unit.stackd.test_snapshots import _exchange
 
 SOURCES: tuple[dict[str, str], ...] = ({}, {"availability_zone": "nova"}, {"image": IMAGE})

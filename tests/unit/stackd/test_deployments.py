@@ -6,8 +6,8 @@ import base64
 import re
 from typing import Any
 
-from tests.compute_site import IMAGE, NETWORK
-from tests.stack_site import StackSite, resource, template_of
+from tests.support.compute_harness import IMAGE, NETWORK
+from tests.support.orchestration_harness import StackSite, resource, template_of
 
 ADDRESS = re.compile(r"http://169\.254\.169\.254(/signal/[^\"\\ ]+)")
 

@@ -9,8 +9,8 @@ import pytest
 
 from stackd.fault import TemplateFault
 from stackd.template.definition import received
-from tests.compute_site import IMAGE
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.compute_harness import IMAGE
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 
 
 def merged(kind: str, how: str, *values: Any, later: str = "") -> Any:

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from heatclient.common.utils import EventLogContext
 
-from tests.stack_site import StackSite, for_test, resource, slow, template_of
+from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
 
 FILES = {"in.yaml": json.dumps(template_of(leaf=slow(5)))}
 

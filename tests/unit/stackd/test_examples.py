@@ -5,8 +5,8 @@ from __future__ import annotations
 import base64
 from typing import Any
 
-from tests.compute_site import IMAGE
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.compute_harness import IMAGE
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 
 
 def test_a_resource_may_have_the_name_of_a_parameter(site: StackSite) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from stackd.fault import TemplateFault
 from stackd.template.yaql_client import PROCESS, Expressions
-from tests.stack_site import StackSite, for_test, template_of
+from tests.support.orchestration_harness import StackSite, for_test, template_of
 
 
 def yaql(expression: str, data: Any = None) -> dict[str, Any]:

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import PROJECTS
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.compute_harness import PROJECTS
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 from tests.unit.stackd.test_restoration import volumes_of
 from tests.unit.stackd.test_snapshots import DISK
 

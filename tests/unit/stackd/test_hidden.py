@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 
 SECRET = "s3cr3t-of-the-admin"
 HIDDEN = {"type": "string", "hidden": True}

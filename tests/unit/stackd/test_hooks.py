@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.stack_site import StackSite, for_test, template_of
+from tests.support.orchestration_harness import StackSite, for_test, template_of
 
 
 def clear(site: StackSite, path: str, hook: str) -> int:

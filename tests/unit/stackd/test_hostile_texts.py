@@ -8,7 +8,7 @@ import pytest
 
 from stackd.fault import TemplateFault
 from stackd.template.hot import loaded
-from tests.stack_site import StackSite, resource, template_of
+from tests.support.orchestration_harness import StackSite, resource, template_of
 
 
 def doubling(first: str, line: str, times: int) -> str:

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import IMAGE
-from tests.stack_site import StackSite, ask, for_test, resource, template_of
+from tests.support.compute_harness import IMAGE
+from tests.support.orchestration_harness import StackSite, ask, for_test, resource, template_of
 from tests.unit.stackd.test_schemas import NETWORKS, ids
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from stackd.engine import converge
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 
 GROUP = "OS::Heat::ResourceGroup"
 

@@ -9,7 +9,7 @@ import sqlalchemy as sa
 from core.sql import rows
 from stackd.db import stacks
 from stackd.purge import KEPT_US, forget
-from tests.stack_site import StackSite, for_test, template_of
+from tests.support.orchestration_harness import StackSite, for_test, template_of
 
 
 def names(site: StackSite, query: str, who: str = "demo") -> list[str]:

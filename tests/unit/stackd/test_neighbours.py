@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from core.http.message import Request, Response
-from tests.stack_site import StackSite, resource, template_of
+from tests.support.orchestration_harness import StackSite, resource, template_of
 
 BODY = b'{"message": "come back later"}'
 

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from stackd.db import stacks
-from tests.stack_site import StackSite, for_test, resource, slow, template_of
+from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
 
 
 def test_who_is_within_is_changed_by_who_is_around_it(site: StackSite) -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.compute_site import PROJECTS
-from tests.stack_site import StackSite, for_test, template_of
+from tests.support.compute_harness import PROJECTS
+from tests.support.orchestration_harness import StackSite, for_test, template_of
 
 VERSION = "2018-08-31"
 

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import IMAGE, NETWORK
-from tests.stack_site import StackSite, ask, for_test, resource, template_of
+from tests.support.compute_harness import IMAGE, NETWORK
+from tests.support.orchestration_harness import StackSite, ask, for_test, resource, template_of
 
 COPIED = {"deletion_policy": "Snapshot"}
 

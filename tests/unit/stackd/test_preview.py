@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import IMAGE, NETWORK
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.compute_harness import IMAGE, NETWORK
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 
 NAMES = "abcdefg"
 UPDATES = 8

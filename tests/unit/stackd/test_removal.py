@@ -7,7 +7,7 @@ import pytest
 from core.sql import rows
 from stackd.db.stacks import RESOURCES
 from stackd.engine.converge import Change
-from tests.stack_site import StackSite, for_test, resource, slow, template_of
+from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
 
 
 def begin(site: StackSite, template: object, **body: object) -> None:

@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import IMAGE, PROJECTS, Killed
-from tests.stack_site import StackSite, for_test, resource, slow, template_of
+from tests.support.compute_harness import IMAGE, PROJECTS, Killed
+from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
 from tests.unit.stackd.test_snapshots import (
     DISK,
     SERVER,

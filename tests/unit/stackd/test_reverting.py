@@ -6,8 +6,15 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import IMAGE
-from tests.stack_site import StackSite, ask, for_test, resource, slow, template_of
+from tests.support.compute_harness import IMAGE
+from tests.support.orchestration_harness import (
+    StackSite,
+    ask,
+    for_test,
+    resource,
+    slow,
+    template_of,
+)
 from tests.unit.stackd.test_going_back import around, begin, everywhere, version
 from tests.unit.stackd.test_instance_updates import instance_group, members
 from tests.unit.stackd.test_restoration import cancel, volumes_of

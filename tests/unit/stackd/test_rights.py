@@ -11,8 +11,14 @@ import msgspec
 from core.api.context import RequestContext
 from core.auth.identity import Identity
 from core.auth.service_token import on_behalf
-from tests.compute_site import IMAGE, NETWORK, PROJECTS
-from tests.stack_site import StackSite, for_test, resource, store_template, template_of
+from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
+from tests.support.orchestration_harness import (
+    StackSite,
+    for_test,
+    resource,
+    store_template,
+    template_of,
+)
 
 
 def test_who_may_only_read_gets_no_address_to_signal_at(site: StackSite) -> None:

@@ -9,8 +9,8 @@ import pytest
 from core.sql import rows
 from core.sql.rows import Row
 from stackd.db import stacks
-from tests.compute_site import IMAGE, NETWORK
-from tests.stack_site import StackSite, for_test, resource, slow, template_of
+from tests.support.compute_harness import IMAGE, NETWORK
+from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
 
 
 def physical(site: StackSite) -> dict[str, str]:

@@ -7,7 +7,7 @@ import json
 import pytest
 
 from stackd import quota
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 
 
 def test_templates_have_so_much_room_and_no_more(

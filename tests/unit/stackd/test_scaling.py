@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.stack_site import StackSite, for_test, resource, slow, template_of
+from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
 
 
 def group_of(**more: Any) -> dict[str, Any]:

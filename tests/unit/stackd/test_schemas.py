@@ -14,8 +14,8 @@ from stackd.db.stacks import RESOURCES
 from stackd.fault import TemplateFault
 from stackd.resources.registry import KINDS
 from stackd.template.functions import UNKNOWN
-from tests.compute_site import IMAGE, NETWORK, PROJECTS
-from tests.stack_site import StackSite, ask, resource, template_of
+from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
+from tests.support.orchestration_harness import StackSite, ask, resource, template_of
 
 NETWORKS = "/network/v2.0"
 

@@ -8,8 +8,8 @@ from typing import Any
 from stackd.resources.registry import KINDS
 from stackd.template.definition import CONSOLES
 from stackd.template.user_data import as_script
-from tests.compute_site import IMAGE, NETWORK
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.compute_harness import IMAGE, NETWORK
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 
 OTHER_IMAGE = "11111111-0000-4000-8000-000000000002"
 

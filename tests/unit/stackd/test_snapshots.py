@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import IMAGE, NETWORK, PROJECTS
-from tests.stack_site import StackSite, for_test, resource, slow, template_of
+from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
+from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
 from tests.unit.stackd.test_neighbours import Away
 
 

@@ -8,8 +8,14 @@ from typing import Any
 
 import pytest
 
-from tests.stack_site import StackSite, for_test, resource, store_template, template_of
-from tests.web_server import WebServer
+from tests.support.orchestration_harness import (
+    StackSite,
+    for_test,
+    resource,
+    store_template,
+    template_of,
+)
+from tests.support.web_server import WebServer
 
 LEAF = json.dumps(template_of({"word": "leaf"}, a=for_test())).encode()
 

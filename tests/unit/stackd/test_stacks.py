@@ -9,8 +9,8 @@ import pytest
 
 from core.sql import rows
 from stackd.db import stacks
-from tests.compute_site import IMAGE
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.compute_harness import IMAGE
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 
 WEB: dict[str, Any] = {
     "heat_template_version": "2018-08-31",

@@ -10,7 +10,7 @@ from stackd.fault import TemplateFault
 from stackd.template.definition import Design, Wanted
 from stackd.template.environment import Environment
 from stackd.template.structure import LARGE_RESOURCES
-from tests.stack_site import resource, template_of
+from tests.support.orchestration_harness import resource, template_of
 
 VALUE = "OS::Heat::Value"
 

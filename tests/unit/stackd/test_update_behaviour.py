@@ -11,8 +11,8 @@ import pytest
 from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED
 from stackd.resources.references import COLLECTIONS
 from stackd.resources.registry import EXTERNAL, KINDS, is_same_type
-from tests.compute_site import IMAGE, NETWORK
-from tests.stack_site import StackSite, ask, for_test, resource, template_of
+from tests.support.compute_harness import IMAGE, NETWORK
+from tests.support.orchestration_harness import StackSite, ask, for_test, resource, template_of
 from tests.unit.stackd.test_going_back import around
 from tests.unit.stackd.test_restoration import volumes_of
 from tests.unit.stackd.test_schemas import ids, server

@@ -9,7 +9,7 @@ import pytest
 
 from stackd.resources import unsupported
 from stackd.resources.registry import KINDS
-from tests.stack_site import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
 
 IGNORING = "/validate?ignore_errors=99001"  # as the examples of heat-templates are judged
 

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
-from tests.compute_site import IMAGE, NETWORK
-from tests.stack_site import StackSite, resource, template_of
+from tests.support.compute_harness import IMAGE, NETWORK
+from tests.support.orchestration_harness import StackSite, resource, template_of
 
 SHARED = resource("OS::Cinder::VolumeType", name="shared", metadata={"multiattach": "<is> True"})
 DISK = {"get_resource": "disk"}

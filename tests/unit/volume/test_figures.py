@@ -10,8 +10,8 @@ import pytest
 
 from core.real import RealEnv
 from sim.block.write_amplification import amplification
-from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
+from tests.support.local_cluster import POLICIES
 from volume.block_address import place_of
 from volume.contract import BLOCK_BYTES
 from volume.extent_map import ExtentMap

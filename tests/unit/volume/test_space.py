@@ -16,10 +16,10 @@ from store.record import ListQuery
 from store.repair.throttle import Pace
 from store.sweep.orphans import Orphans
 from tests.contract.test_volumes import SMALL
-from tests.local_cluster import POLICIES, LocalCluster
 from tests.model.memory_store import MemoryStore
+from tests.support.local_cluster import POLICIES, LocalCluster
+from tests.support.virtual_time import World, run
 from tests.unit.proxy_repair.test_repair import repair
-from tests.virtual import World, run
 from volume import removal
 from volume.contract import BLOCK_BYTES
 from volume.keys import MemoryKeys

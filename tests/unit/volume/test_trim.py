@@ -8,9 +8,9 @@ from collections.abc import Awaitable, Callable
 import pytest
 
 from store.record import ListQuery
-from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
-from tests.virtual import World, run
+from tests.support.local_cluster import POLICIES
+from tests.support.virtual_time import World, run
 from volume.contract import Disk
 from volume.keys import MemoryKeys
 from volume.manager import StoreVolumes, volumes_on

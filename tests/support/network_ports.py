@@ -10,7 +10,7 @@ from core.api.context import RequestContext
 from core.auth.policy import Policy
 from core.sql.database import Connection
 from networkd.port_api import Binding, Port, PortAPI
-from tests.network_site import PROJECTS, Item, NetworkSite
+from tests.support.network_harness import PROJECTS, Item, NetworkSite
 
 NO_RULES = Policy((), Path("none"))  # of a service above: its rules say nothing here
 ON_NODE1 = Binding("server-1", "compute:nova", "node1")

@@ -36,11 +36,11 @@ from imaged.service import Library
 from networkd.db import ports
 from networkd.port_api import Binding, Port, PortAPI
 from networkd.tables import network as network_tables
-from tests.block_site import MemoryChunks, MemoryExports, MemoryNodes
+from tests.support.block_harness import MemoryChunks, MemoryExports, MemoryNodes
 from volume.memory import MemoryVolumes
 
 if TYPE_CHECKING:
-    from tests.compute_site import ComputeSite
+    from tests.support.compute_harness import ComputeSite
 
 IMAGE = "11111111-0000-4000-8000-000000000001"
 NETWORK = "22222222-0000-4000-8000-000000000001"

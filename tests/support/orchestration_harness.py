@@ -37,9 +37,9 @@ from stackd.db import stacks
 from stackd.engine import converge
 from stackd.rules import RULES
 from stackd.service import Service
-from tests.compute_site import PROJECTS, ComputeSite
-from tests.identity_site import Reply
-from tests.object_store import ObjectStore
+from tests.support.compute_harness import PROJECTS, ComputeSite
+from tests.support.identity_harness import Reply
+from tests.support.object_store import ObjectStore
 
 VERSION = "2018-08-31"
 ADMIN = "a" * 31  # with which the ids of all administrators begin

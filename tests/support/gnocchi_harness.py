@@ -21,9 +21,9 @@ from meterd.metrics.app import make_app, prepare
 from meterd.metrics.rules import RULES
 from meterd.points import MemoryPoints
 from meterd.service import Service
-from tests.databases import opened
-from tests.ending import end_all
-from tests.identity_site import MovableEnv, Reply, reply_of
+from tests.support.databases import opened
+from tests.support.identity_harness import MovableEnv, Reply, reply_of
+from tests.support.task_cleanup import end_all
 
 
 async def named(request: Request) -> Identity | None:
@@ -108,7 +108,7 @@ async def gabbi(server: ApiServer, python: Path, directory: str | Path, **told: 
     told = {name: value.format(url=url) for name, value in told.items()}
     process = await asyncio.create_subprocess_exec(
         python,
-        Path(__file__).parent / "api" / "metric_gabbi.py",
+        Path(__file__).parents[1] / "api" / "metric_gabbi.py",
         env={**os.environ, "PYTHONPATH": "", "URL": url, "DIRECTORY": str(directory), **told},
         stderr=asyncio.subprocess.PIPE,
     )

@@ -35,9 +35,9 @@ from imaged.app import make_service, open_library
 from imaged.content import Contents
 from imaged.db import images
 from imaged.image_api import ImageAPI
-from tests.databases import opened
-from tests.ending import end_all
-from tests.identity_site import MovableEnv, Reply, reply_of
+from tests.support.databases import opened
+from tests.support.identity_harness import MovableEnv, Reply, reply_of
+from tests.support.task_cleanup import end_all
 from volume.contract import BLOCK_STORAGE, IMAGES
 from volume.memory import MemoryVolumes
 

@@ -50,10 +50,10 @@ from core.rpc.service_server import caller_of, request_of
 from core.sql import rows
 from core.sql.callbacks import Callbacks
 from core.sql.database import Connection, Database, migrate
-from tests.compute_below import IMAGE, NETWORK, Images, Networks, Volumes
-from tests.databases import opened
-from tests.ending import end_all
-from tests.identity_site import MovableEnv, Reply, reply_of
+from tests.support.compute_dependencies import IMAGE, NETWORK, Images, Networks, Volumes
+from tests.support.databases import opened
+from tests.support.identity_harness import MovableEnv, Reply, reply_of
+from tests.support.task_cleanup import end_all
 
 ROLES = {
     "admin": ("admin", "manager", "member", "reader"),

@@ -18,8 +18,8 @@ from core.http.server import Request
 from core.installation import Config, Installation, Secrets
 from ring.draft import Draft
 from ring.store import RingStore
-from tests.identity_site import Reply, reply_of
-from tests.local_cluster import KEY, LocalCluster
+from tests.support.identity_harness import Reply, reply_of
+from tests.support.local_cluster import KEY, LocalCluster
 
 PROJECT = "a" * 32
 ACCOUNT = f"AUTH_{PROJECT}"

@@ -18,9 +18,9 @@ from core.errors import Unavailable
 from core.sql.database import Database
 from sim.loop import SimLoop
 from sim.plane.database import Connection, path_of
-from tests.compute_site import ComputeSite, NearLink
-from tests.databases import opened
-from tests.identity_site import MovableEnv
+from tests.support.compute_harness import ComputeSite, NearLink
+from tests.support.databases import opened
+from tests.support.identity_harness import MovableEnv
 
 T = TypeVar("T")
 HOST = "host1"

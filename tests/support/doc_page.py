@@ -7,10 +7,10 @@ import re
 import subprocess
 from pathlib import Path
 
-from tests import preloaded
-from tests.running_cloud import BIN, RunningCloud
+from tests.support import preloaded
+from tests.support.running_cloud import BIN, RunningCloud
 
-DOCS = Path(__file__).parents[1] / "docs"
+DOCS = Path(__file__).parents[2] / "docs"
 BLOCK = re.compile(r"^```sh\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 
 

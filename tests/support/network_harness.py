@@ -25,9 +25,9 @@ from networkd.app import make_app, prepare
 from networkd.contract import HostState
 from networkd.rules import RULES
 from networkd.service import Service
-from tests.databases import opened
-from tests.ending import end_all
-from tests.identity_site import MovableEnv, Reply, reply_of
+from tests.support.databases import opened
+from tests.support.identity_harness import MovableEnv, Reply, reply_of
+from tests.support.task_cleanup import end_all
 
 ROLES = {
     "admin": ("admin", "manager", "member", "reader"),

@@ -37,12 +37,12 @@ from meterd.local_measures import LocalMeasures
 from meterd.points import MemoryPoints
 from sim.plane.remote import Agents, Chunks, Exports, Nodes
 from sim.plane.site import SilentLog
-from tests.console_objects import Objects
 from tests.dashboard.visitor import Seen
-from tests.databases import opened
-from tests.ending import end_all
-from tests.identity_site import MovableEnv
-from tests.operate_site import OperateSite
+from tests.support.console_objects import Objects
+from tests.support.databases import opened
+from tests.support.identity_harness import MovableEnv
+from tests.support.operate_harness import OperateSite
+from tests.support.task_cleanup import end_all
 from volume.contract import BLOCK_STORAGE
 from volume.memory import MemoryVolumes
 

@@ -13,8 +13,8 @@ from core.rpc.service_server import CALLER
 from core.sql import rows
 from meterd import tables
 from meterd.contract import Incoming
-from tests.alarm_definitions import METRIC
-from tests.meter_site import MeterSite
+from tests.support.alarm_definitions import METRIC
+from tests.support.telemetry_harness import MeterSite
 
 POLICY = {"archive_policy_name": "medium"}
 MINUTE_NS = 60 * 10**9

@@ -16,8 +16,8 @@ from core.installation import Installation
 from core.runtime.netns import host_namespace
 from networkd.agent.netns import within
 from sim.chaos.network import Network
-from tests import installing
-from tests.running_cloud import RunningCloud, kill
+from tests.support import tool_install
+from tests.support.running_cloud import RunningCloud, kill
 
 SSH = ("-q", "-o", "StrictHostKeyChecking=no", "-o", "UserKnownHostsFile=/dev/null")
 PORT = 7100
@@ -28,7 +28,7 @@ class Machines:
 
     def __init__(self, root: Path, *, alone: bool = False) -> None:
         """Start alpha. With `alone`, it has default settings and beta does not join."""
-        with installing.alone():
+        with tool_install.alone():
             compute_prerequisites.install()
             guest_image.install_tools()
             guest_image.image()  # made where packages can be had

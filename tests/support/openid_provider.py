@@ -12,7 +12,7 @@ from pathlib import Path
 
 import requests
 
-from tests import installing
+from tests.support import tool_install
 
 PACKAGE = "canaille[front,oidc,server,sqlite]==0.3.6"
 ENVIRONMENT = Path("~/.cache/ringstack/test-canaille-0.3.6")
@@ -29,7 +29,7 @@ for line in sys.stdin:
 
 def program() -> Path:
     """The `canaille` command, installed in an environment of its own when it is missing."""
-    return installing.environment(ENVIRONMENT.expanduser(), PACKAGE) / "canaille"
+    return tool_install.environment(ENVIRONMENT.expanduser(), PACKAGE) / "canaille"
 
 
 class OpenIdProvider:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from pathlib import Path
 
-from tests.nbd_tools import install, run
+from tests.support.nbd_tools import install, run
 
 MIB = 1 << 20
 MADE = {"qcow2": "qcow2", "vmdk": "vmdk", "vhd": "vpc", "vhdx": "vhdx", "vdi": "vdi"}

@@ -17,7 +17,7 @@ from apid.iam.app import IAM, STS, make_app
 from apid.iam.rules import RULES
 from core.auth.policy import Policy
 from core.http.server import Request
-from tests.identity_site import ADDRESS, IdentitySite
+from tests.support.identity_harness import ADDRESS, IdentitySite
 
 SERVICES = {"iam": IAM, "sts": STS}
 HOST = ADDRESS.partition("//")[2]

@@ -46,7 +46,7 @@ def commands() -> Path:
     address = str(directory / "loader")
     loader = subprocess.Popen(
         [sys.executable, "-m", __name__, address],
-        cwd=Path(__file__).parents[1],
+        cwd=Path(__file__).parents[2],
         env={},
         stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,

@@ -28,9 +28,9 @@ from imaged.app import make_service, open_library
 from imaged.db import images
 from imaged.service import Library
 from imaged.settings import FILE
-from tests.databases import opened
-from tests.ending import end_all
-from tests.identity_site import MovableEnv, Reply
+from tests.support.databases import opened
+from tests.support.identity_harness import MovableEnv, Reply
+from tests.support.task_cleanup import end_all
 from volume.contract import Volumes
 from volume.memory import MemoryVolumes
 

@@ -12,7 +12,7 @@ from core.api.app import refusal
 from core.api.fault import Fault
 from core.api.server import ApiServer
 from core.http.server import Request, Response
-from tests.compute_site import ComputeSite
+from tests.support.compute_harness import ComputeSite
 
 T = TypeVar("T")
 REGION = "RegionOne"

@@ -9,9 +9,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Protocol
 
-from tests import installing
+from tests.support import tool_install
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 VENV = ROOT / ".venv" / "tempest"
 TEMPEST = "tempest==47.0.0"
 SERVICES = ("swift", "glance", "cinder", "nova", "neutron")
@@ -88,7 +88,7 @@ def run(
     `inside`: what a command line begins with that runs on the cloud's machine, when it is not this one. `tools`: where another tempest is.
     """
     own = {**os.environ, "HOME": str(workspace.parent)}  # where it keeps a list of workspaces
-    tempest = (tools or installing.environment(VENV, TEMPEST)) / "tempest"
+    tempest = (tools or tool_install.environment(VENV, TEMPEST)) / "tempest"
     subprocess.run(
         [tempest, "init", workspace], check=True, capture_output=True, env=own, timeout=120
     )

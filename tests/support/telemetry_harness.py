@@ -29,11 +29,11 @@ from meterd.prometheus.rules import RULES as SERIES_RULES
 from meterd.samples import api as samples
 from meterd.service import Service
 from meterd.tables import alarm
-from tests.compute_site import PROJECTS, NearLink
-from tests.identity_site import Reply
-from tests.local_cluster import POLICIES
 from tests.model.memory_store import MemoryStore
-from tests.stack_site import StackSite
+from tests.support.compute_harness import PROJECTS, NearLink
+from tests.support.identity_harness import Reply
+from tests.support.local_cluster import POLICIES
+from tests.support.orchestration_harness import StackSite
 
 KEY = Ed25519PrivateKey.from_private_bytes(b"k" * 32)
 

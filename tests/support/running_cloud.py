@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, Self
 
-from tests import preloaded
+from tests.support import preloaded
 
 BIN = Path(sys.executable).parent
 KILL_EVERY_S = 1.0

@@ -17,8 +17,8 @@ from core.auth import keyring as keys
 from core.auth.keyring import Keyring
 from core.http.server import Request, Response
 from core.real import RealEnv
-from tests.databases import opened
-from tests.ending import end_all
+from tests.support.databases import opened
+from tests.support.task_cleanup import end_all
 
 ADMIN_PASSWORD = "admin-secret"
 DEMO_PASSWORD = "demo-secret"

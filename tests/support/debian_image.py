@@ -14,7 +14,7 @@ import struct
 import tempfile
 from pathlib import Path
 
-from tests import installing
+from tests.support import tool_install
 
 CACHE = Path("~/.cache/ringstack/debian").expanduser()
 TOOLS = {"mmdebstrap": "mmdebstrap", "mke2fs": "e2fsprogs", "qemu-img": "qemu-utils"}
@@ -42,7 +42,7 @@ def image() -> Path:
     digest = hashlib.sha256(Path(__file__).read_bytes()).hexdigest()[:12]
     cached = CACHE / f"{release}-{digest}.qcow2"
     if not cached.exists():
-        installing.debian(lambda: {TOOLS[tool] for tool in TOOLS if not shutil.which(tool)})
+        tool_install.debian(lambda: {TOOLS[tool] for tool in TOOLS if not shutil.which(tool)})
         CACHE.mkdir(parents=True, exist_ok=True)
         with tempfile.TemporaryDirectory(dir=CACHE) as scratch:
             _build(release, Path(scratch)).rename(cached)
@@ -54,25 +54,25 @@ def _build(release: str, scratch: Path) -> Path:
     _bootstrap(release, root)
     _configure(root)
     _write_disk(root, raw)
-    installing.run("qemu-img", "convert", "-f", "raw", "-O", "qcow2", raw, qcow2)
+    tool_install.run("qemu-img", "convert", "-f", "raw", "-O", "qcow2", raw, qcow2)
     return qcow2
 
 
 def _apt_sources() -> list[str]:
     line = "deb $(REPO_URI) $(RELEASE) main"
     selection = ("Created-By: Packages", "Origin: Debian", "Component: main")
-    listed = installing.run("apt-get", "indextargets", "--format", line, *selection)
+    listed = tool_install.run("apt-get", "indextargets", "--format", line, *selection)
     return sorted(set(listed.splitlines()))
 
 
 def _bootstrap(release: str, root: Path) -> None:
     if not _apt_sources():
-        installing.run("apt-get", "update", "-qq")
+        tool_install.run("apt-get", "update", "-qq")
     sources = _apt_sources()
     assert sources, "apt has no Debian source on this machine"
-    settings = installing.run("apt-config", "dump").splitlines()
+    settings = tool_install.run("apt-config", "dump").splitlines()
     grub = f"grub-mkimage -O i386-pc -o /boot/core.img -p '(hd0,1)/boot/grub' {GRUB_MODULES}"
-    installing.run(
+    tool_install.run(
         *("mmdebstrap", "--variant=apt", f"--include={','.join(PACKAGES)}"),
         *(f"--aptopt={line}" for line in settings if line.startswith(APT_OPTIONS)),
         "--dpkgopt=force-unsafe-io",
@@ -114,4 +114,4 @@ def _write_disk(root: Path, raw: Path) -> None:
         disk.write((root / "boot/core.img").read_bytes())
         disk.truncate(DISK_BYTES)
     options = ("-q", "-t", "ext4", "-L", LABEL, "-E", f"offset={PARTITION_OFFSET}")
-    installing.run("mke2fs", *options, "-d", root, raw, f"{size // MIB}M")
+    tool_install.run("mke2fs", *options, "-d", root, raw, f"{size // MIB}M")

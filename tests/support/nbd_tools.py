@@ -6,7 +6,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from tests import installing
+from tests.support import tool_install
 
 PACKAGES = {
     "nbdinfo": "libnbd-bin",
@@ -33,7 +33,7 @@ def install(*programs: str) -> None:
             packages.add("python3-libnbd")
         return packages
 
-    installing.debian(missing)
+    tool_install.debian(missing)
 
 
 def run(*command: str | Path, timeout_s: float = 120) -> str:

@@ -12,7 +12,7 @@ import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 
-from tests import installing
+from tests.support import tool_install
 
 ROLE = "ringstack"
 
@@ -23,7 +23,7 @@ def programs() -> Path:
     def found() -> list[Path]:
         return sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
 
-    installing.debian(lambda: set() if found() else {"postgresql"})
+    tool_install.debian(lambda: set() if found() else {"postgresql"})
     return found()[-1].parent
 
 

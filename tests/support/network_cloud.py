@@ -10,8 +10,8 @@ from pathlib import Path
 import msgspec
 
 from networkd.agent.netns import tool
-from tests.network_lab import Guest, Host, Lab, laboratory, run
-from tests.network_site import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkSite
+from tests.support.network_lab import Guest, Host, Lab, laboratory, run
 
 UNDERLAY = "192.0.2"
 

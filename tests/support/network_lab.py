@@ -38,9 +38,9 @@ from networkd.agent import prerequisites, tap
 from networkd.agent.netns import tool, within
 from networkd.contract import HostReport, HostState
 from noded import primary
-from tests import installing
+from tests.support import tool_install
 
-ROOT = Path(__file__).parents[1]
+ROOT = Path(__file__).parents[2]
 TOOLS = {"busybox": "busybox-static", "nc": "netcat-openbsd", "ping": "iputils-ping"}
 API_PORT = 5000
 LABS = itertools.count(1)  # of this process, which may have several at a time
@@ -66,7 +66,7 @@ def missing() -> set[str]:
 
 def install() -> None:
     """What the agent and these tests need, from Debian's packages."""
-    installing.debian(missing)
+    tool_install.debian(missing)
 
 
 def run(*command: str, check: bool = True, timeout_s: float = 20.0) -> str:

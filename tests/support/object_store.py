@@ -12,7 +12,7 @@ from core.rpc.service_server import whole
 from proxy.swift.app import SwiftFront
 from ring.policy import Policy
 from tests.model.memory_store import MemoryStore
-from tests.static_gate import Claims, RootCredentials, StaticGate, seal
+from tests.support.static_authenticator import Claims, RootCredentials, StaticGate, seal
 
 KEY = b"k" * 32
 
