@@ -11,7 +11,7 @@ from collections import OrderedDict
 from authd.credential.access_keys import signer_of
 from authd.login.methods import Attempt, application_credential
 from authd.login.scope import Scope
-from authd.service import Authority
+from authd.service import Service
 from authd.token import tokens
 from core.api.app import Authenticate
 from core.api.fault import Fault, unauthorized
@@ -25,7 +25,7 @@ REMEMBERED_US = (
 REMEMBERED_MAX = 1000
 
 
-def basic_door(authority: Authority, by_token: Authenticate) -> Authenticate:
+def basic_authenticator(authority: Service, by_token: Authenticate) -> Authenticate:
     """Tokens as everywhere, and `Authorization: Basic`."""
     remembered: OrderedDict[bytes, tuple[int, str]] = OrderedDict()  # tokens by what was sent
 

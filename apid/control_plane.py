@@ -16,18 +16,18 @@ from apid.services import block_storage, compute, image, network, orchestration
 from apid.services import telemetry as meters
 from authd import purge
 from authd.app import make_app
-from authd.service import Authority
+from authd.service import Service
 from blockd.operations import stale_exports
 from computed.console_proxy import ConsoleProxy
 from core.api.app import App
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.installation import Config, Installation, api_url
 from core.sql.callbacks import Callbacks
 from imaged.image_api import ImageAPI
 from meterd.collection.requests import Requests
 
 
-class Plane(NamedTuple):
+class ControlPlane(NamedTuple):
     """Every API, what runs beside them until it is cancelled, and who compares what they say."""
 
     apps: Sequence[App]
@@ -38,17 +38,19 @@ class Plane(NamedTuple):
 
 
 async def compose(
-    authority: Authority, remote: Remote, installation: Installation, config: Config
-) -> Plane:
+    authority: Service, remote: Remote, installation: Installation, config: Config
+) -> ControlPlane:
     """Bring the tables of all services up to date and put them together; `loops` are the caller's to run."""
-    local, callbacks = LocalApps(), Callbacks()
+    local, callbacks = InProcessClient(), Callbacks()
     network_service = await network.open_networks(authority, installation, config, callbacks)
     image_service = await image.open_images(authority, remote, installation, config, callbacks)
     image_api = ImageAPI(image_service.library)
     block_service = await block_storage.open_blocks(
         authority, remote, installation, config, image_api, callbacks
     )
-    below = compute.Below(network_service.api, block_service.api, image_api, local, callbacks)
+    below = compute.ComputeDependencies(
+        network_service.api, block_service.api, image_api, local, callbacks
+    )
     compute_service = await compute.open_servers(authority, remote, installation, config, below)
     stack_service = await orchestration.open_stacks(authority, installation, config, local)
     telemetry = await meters.open_meters(authority, remote, installation, config, local)
@@ -75,7 +77,7 @@ async def compose(
         *telemetry.loops,
     ]
     services = Services(compute_service.service, block_service.service, image_service.library)
-    return Plane(
+    return ControlPlane(
         apps,
         loops,
         Checker(services),

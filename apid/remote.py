@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from authd.service import Authority
+from authd.service import Service
 from blockd import settings
 from blockd.backup.s3_target import S3Chunks
 from blockd.backup.swift_target import SwiftChunks
@@ -32,7 +32,7 @@ class Remote(NamedTuple):
     account_of: AccountOf | None = None
 
 
-def open_chunks(authority: Authority, installation: Installation, config: Config) -> Chunks:
+def open_chunks(authority: Service, installation: Installation, config: Config) -> Chunks:
     """Where backups go: the cloud's own object store, unless the operator names another."""
     target = settings.load(installation.policy / settings.FILE).backup_target
     if target is not None:

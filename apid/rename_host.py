@@ -58,13 +58,15 @@ async def rename(db: Connection, old: str, new: str) -> None:
     there = await _tables(db)
     for table, column, end in _columns(there):
         await db.execute(table.update().where(column == old + end).values({column: new + end}))
-    for row in await rows.rows(db, sa.select(AGGREGATES)) if AGGREGATES.name in there else ():
+    for row in await rows.fetch_all(db, sa.select(AGGREGATES)) if AGGREGATES.name in there else ():
         hosts = [new if one == old else one for one in row["hosts"]]
         await db.execute(
             AGGREGATES.update().where(AGGREGATES.c.id == row["id"]).values(hosts=hosts)
         )
     # what it serves to other machines, or holds for shelved servers, it goes on serving
-    for row in await rows.rows(db, sa.select(ATTACHMENTS)) if ATTACHMENTS.name in there else ():
+    for row in (
+        await rows.fetch_all(db, sa.select(ATTACHMENTS)) if ATTACHMENTS.name in there else ()
+    ):
         if node_of(row) == old:
             told = {**row["connection"], "data": {**row["connection"]["data"], "node": new}}
             await db.execute(

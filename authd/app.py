@@ -6,15 +6,15 @@ from pathlib import Path
 
 from authd import settings
 from authd.api.discovery import Discovery
-from authd.authentication import door
+from authd.authentication import authenticator
 from authd.credential.vault import DIRECTORY, Vault
 from authd.federation.oidc import OpenIdConnect
 from authd.identity.password import Hasher
-from authd.login.known_addresses import Familiar
+from authd.login.known_addresses import KnownAddresses
 from authd.migrations import SCHEMA
 from authd.resources import RESOURCES
 from authd.rules import RULES
-from authd.service import Authority
+from authd.service import Service
 from authd.token import revocations
 from core.api.app import App
 from core.api.route import Route, RouteTable
@@ -30,13 +30,13 @@ TYPE = "identity"
 
 async def open_authority(
     env: Env, database: Database, keyring: Keyring, *, policy_file: Path, federation_file: Path
-) -> Authority:
+) -> Service:
     """Bring the tables up to date and read what must be in memory."""
     await migrate(database, SCHEMA)
     policy = Policy(RULES, policy_file)
-    familiar = Familiar()
+    familiar = KnownAddresses()
     vault = Vault(keyring.directory.parent / DIRECTORY, env)
-    authority = Authority(
+    authority = Service(
         env,
         database,
         policy,
@@ -60,19 +60,19 @@ async def open_authority(
 NOT_BUILT = ("v3/OS-OAUTH1", "v3/OS-SIMPLE-CERT")  # docs/conformance-identity.md
 
 
-def routes_of(authority: Authority) -> list[Route]:
+def routes_of(authority: Service) -> list[Route]:
     """Every operation of the Identity API."""
     routes = [route for resource in RESOURCES for route in resource(authority).routes()]
     return routes + Discovery(routes).routes()
 
 
-def make_app(authority: Authority, address: str) -> App:
+def make_app(authority: Service, address: str) -> App:
     """The API over an authority. `address` is where it is when a client does not say (`http://host:port`)."""
     return App(
         authority.env,
         RouteTable(routes_of(authority), not_built=NOT_BUILT),
         prefix=PREFIX,
         policy=authority.policy,
-        authenticate=door(authority, TYPE, PREFIX),
+        authenticate=authenticator(authority, TYPE, PREFIX),
         address=address,
     )

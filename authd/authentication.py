@@ -5,7 +5,7 @@ Daemons of the cloud bring no token: their link has proved who they are. A token
 
 from __future__ import annotations
 
-from authd.service import Authority
+from authd.service import Service
 from authd.token.tokens import access_rules_of
 from core.api.app import Authenticate
 from core.api.fault import unauthorized
@@ -31,7 +31,7 @@ def token_of(request: Request) -> str | None:
     return bearer.strip() if kind.lower() == "bearer" else None
 
 
-def door(authority: Authority, service_type: str, prefix: str) -> Authenticate:
+def authenticator(authority: Service, service_type: str, prefix: str) -> Authenticate:
     """How a service below `prefix`, of a type as the catalog names it, knows its callers."""
     verifier = Authenticator(authority.env, authority.keyring, authority.revoked)
     remembered: dict[str, tuple[AccessRule, ...]] = {}  # rules never change

@@ -18,7 +18,7 @@ from authd.assignment import grants, roles
 from authd.credential import credentials
 from authd.identity import users
 from authd.resource import domains, projects
-from authd.service import Authority
+from authd.service import Service
 from authd.tables import catalog, project
 from core.sql import rows
 from core.sql.database import Connection
@@ -59,7 +59,7 @@ class Plan(NamedTuple):
     operate_url: str = ""
 
 
-async def bootstrap(authority: Authority, plan: Plan) -> None:
+async def bootstrap(authority: Service, plan: Plan) -> None:
     """Fill an empty database, in one transaction. Another process may be quicker."""
     async with authority.database.read() as db:
         if await _is_filled(db):
@@ -99,7 +99,7 @@ async def _is_filled(db: Connection) -> bool:
     return await rows.by_id(db, project.project, domains.DEFAULT) is not None
 
 
-async def add_new_services(authority: Authority, plan: Plan) -> None:
+async def add_new_services(authority: Service, plan: Plan) -> None:
     """A cloud that an earlier release has made has its newer services in the catalog as well; one that an operator disabled stays so."""
     kinds = sa.select(catalog.service.c.type)
     async with authority.database.read() as db:
@@ -113,14 +113,14 @@ async def add_new_services(authority: Authority, plan: Plan) -> None:
                 await _add_service(authority, db, plan.region, kind, name, url)
 
 
-async def follow_address(authority: Authority, plan: Plan, former: Collection[str]) -> None:
+async def follow_address(authority: Service, plan: Plan, former: Collection[str]) -> None:
     """Correct endpoints that lead to a `former` HOST:PORT of this cloud; others are an operator's."""
     planned = {kind: url for kind, _, url in _services(plan)}
     endpoint, service = catalog.endpoint, catalog.service
     joined = endpoint.join(service, service.c.id == endpoint.c.service_id)
     statement = sa.select(endpoint.c.id, endpoint.c.url, service.c.type).select_from(joined)
     async with authority.database.read() as db:
-        found = await rows.rows(db, statement.where(endpoint.c.region_id == plan.region))
+        found = await rows.fetch_all(db, statement.where(endpoint.c.region_id == plan.region))
     moved = {
         row["id"]: planned[row["type"]]
         for row in found
@@ -155,7 +155,7 @@ async def _add_project(db: Connection, project_id: str, name: str) -> None:
     await projects.create(db, {**_project(project_id, name, ""), **place})
 
 
-async def _roles(authority: Authority, db: Connection) -> dict[str, str]:
+async def _roles(authority: Service, db: Connection) -> dict[str, str]:
     ids: dict[str, str] = {}
     for name in (*PERSONAS, *OTHER_ROLES):
         ids[name] = authority.new_id()
@@ -179,7 +179,7 @@ async def _roles(authority: Authority, db: Connection) -> dict[str, str]:
     return ids
 
 
-async def _user(authority: Authority, db: Connection, name: str, hashed: str) -> str:
+async def _user(authority: Service, db: Connection, name: str, hashed: str) -> str:
     user_id, now_us = authority.new_id(), authority.now_us()
     await users.create(
         db,
@@ -201,7 +201,7 @@ async def _user(authority: Authority, db: Connection, name: str, hashed: str) ->
     return user_id
 
 
-async def _access_key(authority: Authority, db: Connection, plan: Plan, user_id: str) -> None:
+async def _access_key(authority: Service, db: Connection, plan: Plan, user_id: str) -> None:
     """The admin's first S3 key: an EC2 credential like any other."""
     blob = {"access": plan.access_key, "secret": plan.secret_key}
     await credentials.create(
@@ -250,7 +250,7 @@ def _services(plan: Plan) -> list[tuple[str, str, str]]:
     return services
 
 
-async def _catalog(authority: Authority, db: Connection, plan: Plan) -> None:
+async def _catalog(authority: Service, db: Connection, plan: Plan) -> None:
     await rows.insert(
         db,
         catalog.region,
@@ -261,7 +261,7 @@ async def _catalog(authority: Authority, db: Connection, plan: Plan) -> None:
 
 
 async def _add_service(
-    authority: Authority, db: Connection, region: str, kind: str, name: str, url: str
+    authority: Service, db: Connection, region: str, kind: str, name: str, url: str
 ) -> None:
     """A service with its three endpoints."""
     service_id = authority.new_id()

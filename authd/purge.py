@@ -7,7 +7,7 @@ import logging
 
 import sqlalchemy as sa
 
-from authd.service import Authority
+from authd.service import Service
 from authd.token import revocations
 from core.auth.identity_wire import REVOCATION_KEPT_US
 from core.errors import Unavailable
@@ -17,7 +17,7 @@ log = logging.getLogger("ringstack.authd")
 EVERY_S = 600.0
 
 
-async def tidy(authority: Authority) -> int:
+async def tidy(authority: Service) -> int:
     """Forget what no longer matters; returns how many rows went."""
     before_us = authority.now_us() - REVOCATION_KEPT_US
     async with authority.database.write() as db:
@@ -26,7 +26,7 @@ async def tidy(authority: Authority) -> int:
     return gone
 
 
-async def run_for_ever(authority: Authority) -> None:
+async def run_for_ever(authority: Service) -> None:
     """Tidy now and then; a failure is logged and tried again."""
     while True:
         await asyncio.sleep(EVERY_S)

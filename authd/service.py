@@ -7,7 +7,7 @@ from typing import NamedTuple
 from authd.credential.vault import Vault
 from authd.federation.oidc import OpenIdConnect
 from authd.identity.password import Hasher
-from authd.login.known_addresses import Familiar
+from authd.login.known_addresses import KnownAddresses
 from authd.settings import Settings
 from core.auth.keyring import Keyring
 from core.auth.policy import Policy
@@ -19,7 +19,7 @@ TOKEN_LIFE_S = 3600
 TREE_DEPTH_MAX = 5
 
 
-class Authority(NamedTuple):
+class Service(NamedTuple):
     """The composition of one identity service."""
 
     env: Env
@@ -29,7 +29,7 @@ class Authority(NamedTuple):
     hasher: Hasher
     revoked: RevocationList
     vault: Vault
-    familiar: Familiar
+    familiar: KnownAddresses
     oidc: OpenIdConnect
     settings: Settings = Settings()
 

@@ -7,7 +7,7 @@ quickly. Whether a token holds at all is decided anew each time.
 
 from __future__ import annotations
 
-from authd.service import Authority
+from authd.service import Service
 
 KEPT_MAX = 1000
 FRESH_US = 2_000_000
@@ -18,7 +18,7 @@ Key = tuple[str, bool]
 class Views:
     """Bodies by token and whether the catalog is in them."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._bodies: dict[Key, tuple[bytes, int]] = {}
         self.generation = 0

@@ -66,7 +66,7 @@ def flavor_row(service: Service) -> Row:
 
 def server_row(service: Service, number: int, host: str, flavor: Row) -> Row:
     """A server that runs."""
-    wanted = transaction.Wanted(
+    wanted = transaction.CreateRequest(
         {"name": f"server-{number}"},
         flavor,
         None,
@@ -112,7 +112,7 @@ async def fill(service: Service, host_count: int, server_count: int) -> None:
     async with service.database.write() as db:
         await insert(db, flavors.TABLE, flavor)
         for number in range(host_count):
-            await hosts.hear(db, service, f"host-{number:04}", capacity)
+            await hosts.record_heartbeat(db, service, f"host-{number:04}", capacity)
         await db.execute(hosts.TABLE.update().values(seen_us=service.now_us() + 10**10))
     async with service.database.read() as db:
         ids = [row["id"] for row in await hosts.everyone(db)]
@@ -175,8 +175,8 @@ async def schedules(service: Service) -> list[float]:
         async with service.database.write() as db:
             await insert(db, servers.TABLE, row)
             start = time.perf_counter()
-            ask = await select_host.ask_of(db, row)
-            verdict = await select_host.place(db, service, row, ask)
+            ask = await select_host.build_request_spec(db, row)
+            verdict = await select_host.select_and_claim(db, service, row, ask)
             found.append((time.perf_counter() - start) * 1e3)
             assert verdict.host is not None
             await update(db, servers.TABLE, row["id"], {"host": verdict.host.name})

@@ -40,7 +40,7 @@ from store.cluster_store import ClusterStore
 from store.repair.agent import Agent, one_pass
 from store.repair.plan import piece_work, range_work
 from store.repair.tables import fetch_all
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 
 KEY = b"k" * 32
 NODES = 5
@@ -117,7 +117,7 @@ async def rebuild(root: Path, policy: Policy, mib: int) -> dict[str, float]:
         await lose(root, storage, cluster)
         store = ClusterStore(cluster)
         began = time.perf_counter()
-        done = await one_pass(cluster, store, Pace(1e15), {0})
+        done = await one_pass(cluster, store, Throttle(1e15), {0})
         seconds = time.perf_counter() - began
         assert done.complete
         assert not done.put_off
@@ -264,7 +264,7 @@ async def compare(root: Path, count: int) -> dict[str, float]:
 def fill(device: Device, count: int) -> None:
     """Registers straight into the index, as the log would bring them."""
     from objectd.log import record as records
-    from objectd.log.record import Place, RecordHeader, RegisterHead
+    from objectd.log.record import LogPosition, RecordHeader, RegisterHead
     from objectd.log.segment_scanner import Scanned
 
     body = b"summary" + bytes(100)
@@ -274,7 +274,7 @@ def fill(device: Device, count: int) -> None:
         name = b"object-%09d" % number
         encoded = records.encode_head(head)
         header = RecordHeader(records.REGISTER, 16 + len(name), len(encoded), len(body), 0, b"")
-        place = Place(1, number * 300, 300)
+        place = LogPosition(1, number * 300, 300)
         device.apply(Scanned(place, header, range_id + name, encoded), body)
     device.commit_index()
 

@@ -13,7 +13,7 @@ from blockd.migrations import SCHEMA
 from blockd.service import Service
 from blockd.version import MICROVERSIONS
 from blockd.worker import worker_of
-from core.api.app import App, Authenticate, Dialect
+from core.api.app import ApiConventions, App, Authenticate
 from core.api.fault import Fault
 from core.api.route import Route, RouteTable
 from core.http.server import Request, Response
@@ -66,5 +66,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=Dialect(refusal, MICROVERSIONS),
+        dialect=ApiConventions(refusal, MICROVERSIONS),
     )

@@ -180,7 +180,7 @@ class VolumeAPI:
 
     async def without_way(self, db: Connection, attachment_ids: Sequence[str]) -> set[str]:
         """Of these attachments those that no daemon serves: the node that did has died."""
-        found = await rows.among(db, attachments.TABLE, "id", attachment_ids)
+        found = await rows.filter_in(db, attachments.TABLE, "id", attachment_ids)
         return {row["id"] for row in found if row["connection"] is None}
 
     async def attachment_complete(self, db: Connection, attachment_id: str) -> None:

@@ -77,10 +77,10 @@ async def state_of_password(cloud: OpenStack, password: str) -> str:
 def _trouble(installation: Installation, name: str, state: str) -> str:
     if state == RIGHT:
         return ""
-    from cli.cloud.up import own_command  # much to load, for a rare day
+    from cli.cloud.up import command_line_for  # much to load, for a rare day
 
-    new = f"`{own_command(installation)('password')}` makes a new one"
+    new = f"`{command_line_for(installation)('password')}` makes a new one"
     if state in REASONS:
         return f"{REASONS[state].format(name)}: {new}"
-    ask = f"`{own_command(installation)('password --ask')}` has this machine know it"
+    ask = f"`{command_line_for(installation)('password --ask')}` has this machine know it"
     return f"the password of {name} has been changed: {ask}, {new}"

@@ -25,7 +25,7 @@ def default_data() -> Path:
     """The directory of the cloud that is meant, or where a new one would be."""
     if named := os.environ.get(VARIABLE):
         return expanded(Path(named))
-    return next((data for data in _candidates() if _is_cloud(data)), own_data())
+    return next((data for data in _candidates() if _is_cloud(data)), default_data_dir())
 
 
 def expanded(named: Path) -> Path:
@@ -74,7 +74,7 @@ def _is_cloud(data: Path) -> bool:
         return False
 
 
-def own_data() -> Path:
+def default_data_dir() -> Path:
     """Where this user's first cloud is made; with `sudo` that of whoever called it, who is to use it without."""
     *_, home = _homes()
     return home / HOME_DATA

@@ -59,7 +59,7 @@ def find_system_tools() -> None:
     os.environ["PATH"] = ":".join(dict.fromkeys((*known, *SYSTEM_TOOLS)))
 
 
-class OfRoot(Refused):
+class RootRequired(Refused):
     """The files and daemons of the cloud in `data` are root's."""
 
     def __init__(self, why: str, data: Path) -> None:
@@ -109,7 +109,7 @@ class LazyGroup(click.Group):
         try:
             return super().invoke(ctx)
         except RingstackError as error:
-            if isinstance(error, OfRoot) and ctx.obj:
+            if isinstance(error, RootRequired) and ctx.obj:
                 again_as_root(ctx.obj, error.data)
             raise click.ClickException(error.message) from error
         except PermissionError as error:

@@ -11,7 +11,7 @@ import os
 import stat
 from pathlib import Path
 
-from cli.main import OfRoot
+from cli.main import RootRequired
 from core.errors import Refused, RingstackError
 from core.installation import Installation
 
@@ -67,4 +67,4 @@ def check_ours(installation: Installation) -> None:
             )
         runs = installation.supervisor_pid() is not None
         text = "runs the cloud in" if runs else "ran, when it was cut off, the cloud in"
-        raise OfRoot(f"root {text}", installation.data)
+        raise RootRequired(f"root {text}", installation.data)

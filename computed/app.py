@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from computed.api.discovery import Discovery
 from computed.api.resources import RESOURCES
-from computed.fault import refusal
+from computed.fault import error_response
 from computed.migrations import SCHEMA
 from computed.service import Service
 from computed.version import MICROVERSIONS
 from computed.worker import worker_of
-from core.api.app import App, Authenticate, Dialect
+from core.api.app import ApiConventions, App, Authenticate
 from core.api.fault import Fault
 from core.api.microversion import HEADER, version_text
 from core.api.route import Route, RouteTable
@@ -42,7 +42,7 @@ class ComputeApp(App):
         """Answer a request."""
         path = request.path
         if path.endswith("/") and path not in ROOTS and not path.startswith(f"{PREFIX}/metadata/"):
-            return refusal(Fault(404, "The resource could not be found."))
+            return error_response(Fault(404, "The resource could not be found."))
         if path == f"{PREFIX}/v2" or path.startswith(f"{PREFIX}/v2/"):
             request.path = PREFIX + "/v2.1" + path[len(PREFIX) + 3 :]
             request.context["old"] = "v2"
@@ -69,5 +69,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=Dialect(refusal, MICROVERSIONS),
+        dialect=ApiConventions(error_response, MICROVERSIONS),
     )

@@ -68,7 +68,7 @@ class ConsoleProxy:
                 return _answer(200, *file_of(path))
             if is_own_page(request):
                 talk = partial(self._join, path, token_of(request))
-                return websocket.Joining(talk, "binary")
+                return websocket.WebSocketUpgrade(talk, "binary")
         except NotFound as error:
             return _answer(404, "text/plain", error.message.encode())
         return _answer(403, "text/plain", b"another site's page opens no console")

@@ -82,7 +82,7 @@ class Order(msgspec.Struct, frozen=True):
     argument: str = ""
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class DesiredServer(msgspec.Struct, frozen=True):
     """What one server should be here. Without a domain nothing of it may remain on the host."""
 
     server_id: str
@@ -101,12 +101,12 @@ class Wanted(msgspec.Struct, frozen=True):
         return disks | {one.port_id for one in self.domain.interfaces}
 
 
-class HostWanted(msgspec.Struct, frozen=True):
+class DesiredHostState(msgspec.Struct, frozen=True):
     """All servers of a host."""
 
     version: str
     host: str
-    servers: tuple[Wanted, ...] = ()
+    servers: tuple[DesiredServer, ...] = ()
 
 
 class Observed(msgspec.Struct, frozen=True):

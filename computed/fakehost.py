@@ -18,7 +18,7 @@ from computed.agent.api_client import LinkedApi
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.loop import Agent, Orders
 from computed.agent.meters import measure_for_ever, open_meters
-from computed.agent.rpc import Asked, listen
+from computed.agent.rpc import AgentRpc, listen
 from computed.contract import Capacity
 from core.errors import NotFound, Refused, RingstackError
 from core.installation import Installation, host_of
@@ -44,7 +44,7 @@ async def serve(options: argparse.Namespace) -> None:
         raise NotFound("NoMachine", "there is no such machine")
 
     link = ServiceLink.to_api(env, installation)
-    asked = await listen(env, installation, names, Asked(env, holder))
+    asked = await listen(env, installation, names, AgentRpc(env, holder))
     loops: list[Coroutine[Any, Any, None]] = []
     for one in names:
         capacity = Capacity(
@@ -59,7 +59,7 @@ async def serve(options: argparse.Namespace) -> None:
         loops.append(measure_for_ever(meters))
     tasks = [asyncio.create_task(one) for one in loops]
     daemon.report_ready({})
-    await daemon.while_running(asyncio.create_task(daemon.until_told(asyncio.Event())), tasks)
+    await daemon.while_running(asyncio.create_task(daemon.wait_for_signal(asyncio.Event())), tasks)
     for task in tasks:
         task.cancel()
     await asyncio.gather(*tasks, return_exceptions=True)

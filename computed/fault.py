@@ -24,7 +24,7 @@ NAMES = {
 }
 
 
-def refusal(fault: Fault) -> Response:
+def error_response(fault: Fault) -> Response:
     """The response to a refusal."""
     detail = {"code": fault.status, "message": fault.message}
     body = msgspec.json.encode({NAMES.get(fault.status, "computeFault"): detail})
@@ -41,7 +41,7 @@ def not_built(what: str) -> Fault:
     return Fault(501, f"{what} is not built.")
 
 
-def said(body: Any, otherwise: str = "The request was refused.") -> str:
+def error_message(body: Any, otherwise: str = "The request was refused.") -> str:
     """The message of a refusal by another service, whatever its form."""
     while isinstance(body, dict):
         if isinstance(body.get("message"), str):

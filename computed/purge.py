@@ -33,7 +33,7 @@ async def forget(db: Connection, now_us: int, kept_max: int = KEPT_MAX) -> None:
     old = sa.select(gone.c.id).where(
         (gone.c.deleted_us < now_us - KEPT_US) | (gone.c.place > kept_max)
     )
-    every = [row["id"] for row in await rows.rows(db, old)]
+    every = [row["id"] for row in await rows.fetch_all(db, old)]
     for start in range(0, len(every), AT_ONCE):
         ids = every[start : start + AT_ONCE]
         await rows.delete(db, servers.ACTIONS, servers.ACTIONS.c.server_id.in_(ids))

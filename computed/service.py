@@ -10,7 +10,7 @@ from blockd.volume_api import VolumeAPI
 from computed.remote import Daemons
 from core.api.app import uuid_text
 from core.api.context import RequestContext
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import SERVICE, on_behalf
 from core.env import Env
@@ -35,7 +35,7 @@ class Service:
     volumes: VolumeAPI
     images: ImageAPI
     daemons: Daemons
-    apps: LocalApps  # of the neighbours, for what Compute only passes on
+    apps: InProcessClient  # of the neighbours, for what Compute only passes on
     vault: Vault  # encrypts the secrets of config drives
     node: str = "localhost"
     woken: asyncio.Event = field(default_factory=asyncio.Event)

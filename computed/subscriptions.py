@@ -8,7 +8,7 @@ from functools import partial
 import sqlalchemy as sa
 
 from computed.db import servers
-from computed.db.servers import DISKS, Doing, tell_host
+from computed.db.servers import DISKS, ActionStart, notify_host
 from computed.jobs.devices import ports_of, shown_addresses
 from computed.service import Service
 from core.api.fault import conflict
@@ -30,12 +30,12 @@ async def ports_changed(service: Service, db: Connection, port_ids: Sequence[str
     if service.env.quirk("ports-not-heard"):
         return
     nics = servers.NICS
-    held = await rows.rows(db, sa.select(nics).where(nics.c.port_id.in_(port_ids)))
+    held = await rows.fetch_all(db, sa.select(nics).where(nics.c.port_id.in_(port_ids)))
     found = await ports_of(db, service, held)
     server = servers.TABLE
     homes = sa.select(server.c.host).where(server.c.id.in_([nic["server_id"] for nic in held]))
     for host in (await db.execute(homes)).scalars() if held else ():
-        tell_host(db, service, host)
+        notify_host(db, service, host)
     for nic in held:
         port = found.get(nic["port_id"])
         if port is None:
@@ -47,7 +47,7 @@ async def ports_changed(service: Service, db: Connection, port_ids: Sequence[str
 async def volumes_extended(service: Service, db: Connection, volume_ids: Sequence[str]) -> None:
     """Guests are to hear that disks of theirs have grown."""
     attached = (DISKS.c.volume_id.in_(volume_ids), DISKS.c.attachment_id.is_not(None))
-    for disk in await rows.rows(db, sa.select(DISKS).where(*attached)):
+    for disk in await rows.fetch_all(db, sa.select(DISKS).where(*attached)):
         row = await rows.by_id(db, servers.TABLE, disk["server_id"])
         if row is None or row["task_state"] == "deleting":
             continue
@@ -55,9 +55,11 @@ async def volumes_extended(service: Service, db: Connection, volume_ids: Sequenc
         await rows.update(db, DISKS, disk["id"], {"size_gb": volume.size_gb})
         if disk["hidden"]:  # grown while its machine is off
             continue
-        wish = servers.wish(row, row["power"], "resize_disk", disk["attachment_id"])
+        wish = servers.power_request_columns(
+            row, row["power"], "resize_disk", disk["attachment_id"]
+        )
         owner = service.context(row["project_id"], row["user_id"])
-        doing = Doing("extend_volume", "disk.grow", row["task_state"])
+        doing = ActionStart("extend_volume", "disk.grow", row["task_state"])
         number = wish["order_number"]
         await servers.begin(db, service, owner, row, doing, wish, number=number)
         after_commit(db, "compute", service.wake)
@@ -65,6 +67,8 @@ async def volumes_extended(service: Service, db: Connection, volume_ids: Sequenc
 
 async def keep_attached(db: Connection, attachment_ids: Sequence[str]) -> None:
     """CVE-2023-2088: what a server uses is detached by Compute, not behind its back. Raises Fault 409."""
-    used = await rows.first(db, sa.select(DISKS).where(DISKS.c.attachment_id.in_(attachment_ids)))
+    used = await rows.fetch_one(
+        db, sa.select(DISKS).where(DISKS.c.attachment_id.in_(attachment_ids))
+    )
     if used is not None:
         raise conflict(f"Detach volume from instance {used['server_id']} using the Compute API")

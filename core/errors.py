@@ -13,7 +13,7 @@ from typing import TypeVar
 E = TypeVar("E", bound=BaseException)
 
 
-def anew(error: E) -> E:
+def copy_error(error: E) -> E:
     """An error that is kept, to be raised once more.
 
     The same one would gather the frames of everybody who has met it, and with them whatever those had in memory.

@@ -10,7 +10,7 @@ SECOND_US = 1_000_000
 NO_LEAP_US = SECOND_US  # between two looks: clocks are never read at quite the same moment
 
 
-class PatientClock:
+class JumpSafeClock:
     """`known_us`: what time it has been for certain when the steady clock, which only measures, showed `steady_s`."""
 
     def __init__(self, known_us: int, steady_s: float) -> None:

@@ -13,7 +13,7 @@ from weakref import WeakValueDictionary
 from core.observability.trace import TRACE
 
 
-class Feed:
+class Notifier:
     """Something that changes."""
 
     def __init__(self) -> None:
@@ -51,11 +51,11 @@ class Feeds:
     """Things that change each by itself, by name. One that nobody has in hand is forgotten."""
 
     def __init__(self) -> None:
-        self._feeds = WeakValueDictionary[str, Feed]()
+        self._feeds = WeakValueDictionary[str, Notifier]()
 
-    def of(self, name: str) -> Feed:
+    def of(self, name: str) -> Notifier:
         """One of them."""
-        return self._feeds.setdefault(name, Feed())
+        return self._feeds.setdefault(name, Notifier())
 
     def wake(self, name: str | None) -> None:
         """It has changed; None is no thing."""

@@ -79,7 +79,7 @@ class Faults:
         with contextlib.suppress(OSError, msgspec.MsgspecError):
             stamp = self._path.stat().st_mtime_ns
             if stamp != self._stamp:
-                wanted = msgspec.json.decode(self._path.read_bytes(), type=FaultsWanted)
+                wanted = msgspec.json.decode(self._path.read_bytes(), type=FaultConfig)
                 self._clock_skew_us = int(wanted.clock_skew_s * 1e6)
                 self._disks = wanted.disks
                 self._stamp = stamp
@@ -117,7 +117,7 @@ class FaultyDisk(msgspec.Struct, frozen=True):
     broken: bool = False
 
 
-class FaultsWanted(msgspec.Struct, frozen=True):
+class FaultConfig(msgspec.Struct, frozen=True):
     """The file: seconds added to the wall clock, and disks by the path that their files begin with."""
 
     clock_skew_s: float = 0.0

@@ -34,12 +34,12 @@ from dashboard.pages.storage import (
 )
 from dashboard.pages.telemetry import alarms, measurements, usage
 from dashboard.render import asset, bare, pack, show
-from dashboard.request_context import PREFIX, Site, Visit
+from dashboard.request_context import PREFIX, ConsoleContext, PageRequest
 from dashboard.services import lacking
 
 log = logging.getLogger("ringstack.console")
 
-Page = Callable[[Visit], Awaitable[Response]]
+Page = Callable[[PageRequest], Awaitable[Response]]
 PAGES: dict[tuple[str, str], Page] = {
     ("GET", "/overview"): overview.overview,
     ("GET", "/ring"): ring.ring,
@@ -54,7 +54,7 @@ PAGES: dict[tuple[str, str], Page] = {
     ("POST", "/buckets"): buckets.make_bucket,
     ("GET", "/bucket/{bucket}"): buckets.bucket,
     ("POST", "/bucket/{bucket}/end"): buckets.delete_bucket,
-    ("GET", "/bucket/{bucket}/object"): buckets.one_object,
+    ("GET", "/bucket/{bucket}/object"): buckets.object_detail,
     ("GET", "/bucket/{bucket}/download"): buckets.download,
     ("POST", "/bucket/{bucket}/share"): buckets.share,
     ("POST", "/bucket/{bucket}/delete"): buckets.delete,
@@ -132,7 +132,7 @@ PAGES: dict[tuple[str, str], Page] = {
     ("GET", "/usage"): usage.usage,
     ("GET", "/people"): project_members.people,
     ("POST", "/people"): project_members.add,
-    ("POST", "/people/take"): project_members.take_away,
+    ("POST", "/people/take"): project_members.revoke_roles,
     ("GET", "/users"): users.users,
     ("POST", "/users/delete"): users.delete,
     ("GET", "/user/{user}"): users.user,
@@ -175,12 +175,12 @@ NAMED = re.compile(r"[A-Za-z0-9.-]+")  # hosts, in the grammar of such a policy
 class Console:
     """The pages, over the cloud's APIs."""
 
-    def __init__(self, site: Site) -> None:
+    def __init__(self, site: ConsoleContext) -> None:
         self._site = site
 
     async def handle(self, request: Request) -> Response:
         """Answer a request of a browser."""
-        visit = Visit(self._site, request, {})
+        visit = PageRequest(self._site, request, {})
         request_id = request.context["id"] = f"req-{uuid_text(self._site.env)}"
         try:
             response = await self._answer(visit)
@@ -205,7 +205,7 @@ class Console:
         pack(request, response)
         return response
 
-    async def _answer(self, visit: Visit) -> Response:
+    async def _answer(self, visit: PageRequest) -> Response:
         request = visit.request
         path = request.path.removeprefix(PREFIX)
         if path.startswith("/assets/"):
@@ -217,7 +217,7 @@ class Console:
         method = "GET" if request.method == "HEAD" else request.method
         if path == "/ticket" and method == "POST":
             return await self._ticket(visit)
-        if method != "GET" and not login.is_from_own_page(request):
+        if method != "GET" and not login.is_same_origin(request):
             told = f"This was not sent by a page of the console at {request.site}{PREFIX}."
             raise Refused("OtherOrigin", told)
         if path == "/login":
@@ -235,13 +235,13 @@ class Console:
             await visit.read_form()
         if path == "/logout" and method == "POST":
             await login.log_out(visit, session)
-            return login.led(f"{PREFIX}/login", login.kept(request, ""))
+            return login.led(f"{PREFIX}/login", login.set_cookie_header(request, ""))
         if path == "/project" and method == "POST":
             moved = await login.into_project(visit, session, visit.field("project"))
             if moved is None:
                 return login.led(f"{PREFIX}/overview")
             await login.log_out(visit, session)  # or its token would outlive the log-out to come
-            return login.led(f"{PREFIX}/overview", login.kept(request, moved.token))
+            return login.led(f"{PREFIX}/overview", login.set_cookie_header(request, moved.token))
         if path in {"", "/"}:
             return login.led(f"{PREFIX}/overview")
         if (visit.field("shown_in") or visit.query.get("shown_in")) not in {None, session.mark}:
@@ -255,14 +255,14 @@ class Console:
             return await show(visit, "absent.html", 404, kinds=kinds)
         return await page(visit)
 
-    async def _log_in(self, visit: Visit) -> Response:
+    async def _log_in(self, visit: PageRequest) -> Response:
         session, shown = await login.log_in(visit)
         if session is None:
             return _log_in_page(visit, 401, **shown)
-        where = login.own_page(visit.field("next"))
-        return login.led(where, login.kept(visit.request, session.token))
+        where = login.safe_redirect_target(visit.field("next"))
+        return login.led(where, login.set_cookie_header(visit.request, session.token))
 
-    async def _ticket(self, visit: Visit) -> Response:
+    async def _ticket(self, visit: PageRequest) -> Response:
         """A link that logs in once, for who shows a token in a header, as no page of another site can."""
         token = visit.request.header("x-auth-token") or ""
         visit.enter(await login.session_of(visit, token))
@@ -272,7 +272,7 @@ class Console:
             200, [("Content-Type", "application/json")], msgspec.json.encode({"url": url})
         )
 
-    def _enter(self, visit: Visit) -> Response:
+    def _enter(self, visit: PageRequest) -> Response:
         """Following such a link asks first: nobody is logged in as somebody else behind his back."""
         is_sure = visit.request.method == "POST"
         ticket = visit.field("ticket") or visit.query.get("ticket", "")
@@ -282,9 +282,11 @@ class Console:
         if not is_sure:
             return bare(visit, "enter.html", ticket=ticket, session=session)
         self._site.tickets.end(ticket)
-        return login.led(f"{PREFIX}/overview", login.kept(visit.request, session.token))
+        return login.led(
+            f"{PREFIX}/overview", login.set_cookie_header(visit.request, session.token)
+        )
 
-    async def _failed(self, visit: Visit, error: RingstackError) -> Response:
+    async def _failed(self, visit: PageRequest, error: RingstackError) -> Response:
         """What went wrong, in the words of who knows; whoever is not logged in is led there."""
         request = visit.request
         if error.code == "LogIn":
@@ -308,10 +310,10 @@ class Console:
             return Response(status, [("Content-Type", "text/plain; charset=utf-8")], text)
 
 
-def _log_in_page(visit: Visit, status: int = 200, **shown: str) -> Response:
+def _log_in_page(visit: PageRequest, status: int = 200, **shown: str) -> Response:
     """The form, with what was already filled in; never the password."""
     known = {name: visit.field(name) for name in ("name", "domain")}
-    following = login.own_page(visit.field("next") or visit.query.get("next", ""))
+    following = login.safe_redirect_target(visit.field("next") or visit.query.get("next", ""))
     fixed = {"message": "", "receipt": "", "expired": "", "unsent": "", **shown}
     return bare(visit, "login.html", status, **known, **fixed, next=following)
 

@@ -9,7 +9,7 @@ from urllib.parse import quote, urlencode
 from dashboard.pages.compute import servers, stacks
 from dashboard.pages.storage import volumes
 from dashboard.pages.telemetry import alarms
-from dashboard.request_context import PREFIX, Visit, checked
+from dashboard.request_context import PREFIX, PageRequest, raise_for_status
 
 LIMIT = 20
 """The most failures of one resource type that the overview requests."""
@@ -27,9 +27,9 @@ def _link(page: str, resource_id: str) -> str:
     return f"{PREFIX}/{page}/{quote(resource_id, safe='')}"
 
 
-async def _failed_servers(visit: Visit) -> list[Failure]:
+async def _failed_servers(visit: PageRequest) -> list[Failure]:
     path = f"{servers.TOP}/servers/detail?status=ERROR&limit={LIMIT}"
-    reply = checked(servers.SERVICE, await visit.ask("GET", path, headers=servers.VERSION))
+    reply = raise_for_status(servers.SERVICE, await visit.ask("GET", path, headers=servers.VERSION))
     return [
         Failure(
             f"Server {server['name']} has failed",
@@ -40,7 +40,7 @@ async def _failed_servers(visit: Visit) -> list[Failure]:
     ]
 
 
-async def _failed_volumes(visit: Visit) -> list[Failure]:
+async def _failed_volumes(visit: PageRequest) -> list[Failure]:
     # Cinder filters by one status only, and has several error statuses.
     body = await volumes.ask(visit, "GET", "/volumes/detail?sort=updated_at:desc&limit=200")
     return [
@@ -54,7 +54,7 @@ async def _failed_volumes(visit: Visit) -> list[Failure]:
     ][:LIMIT]
 
 
-async def _failed_stacks(visit: Visit) -> list[Failure]:
+async def _failed_stacks(visit: PageRequest) -> list[Failure]:
     body = await stacks.ask(visit, "GET", f"/stacks?status=FAILED&limit={LIMIT}")
     return [
         Failure(
@@ -66,9 +66,9 @@ async def _failed_stacks(visit: Visit) -> list[Failure]:
     ]
 
 
-async def _firing_alarms(visit: Visit) -> list[Failure]:
+async def _firing_alarms(visit: PageRequest) -> list[Failure]:
     query = urlencode({"q.field": "state", "q.op": "eq", "q.value": "alarm", "limit": LIMIT})
-    reply = checked(alarms.SERVICE, await visit.ask("GET", f"{alarms.TOP}/alarms?{query}"))
+    reply = raise_for_status(alarms.SERVICE, await visit.ask("GET", f"{alarms.TOP}/alarms?{query}"))
     return [
         Failure(
             f"Alarm {alarm['name']} is firing",
@@ -79,7 +79,7 @@ async def _firing_alarms(visit: Visit) -> list[Failure]:
     ]
 
 
-QUERIES: dict[str, Callable[[Visit], Awaitable[list[Failure]]]] = {
+QUERIES: dict[str, Callable[[PageRequest], Awaitable[list[Failure]]]] = {
     "alarms": _firing_alarms,
     "servers": _failed_servers,
     "volumes": _failed_volumes,

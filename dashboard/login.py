@@ -11,7 +11,7 @@ from typing import Any
 from urllib.parse import quote
 
 from core.http.message import Request, Response
-from dashboard.request_context import PREFIX, Reply, Visit, checked, reason_of
+from dashboard.request_context import PREFIX, PageRequest, Reply, raise_for_status, reason_of
 from dashboard.services import absent_from
 from dashboard.session import Session
 
@@ -42,7 +42,7 @@ def token_of(request: Request) -> str:
     return found[0] if len(found) == 1 else ""
 
 
-def kept(request: Request, token: str) -> tuple[str, str]:
+def set_cookie_header(request: Request, token: str) -> tuple[str, str]:
     """The header that has a browser keep a token, or forget it when it is ""."""
     words = [f"{cookie_at(request.site)}={token}", f"Path={PREFIX}", "HttpOnly", "SameSite=Lax"]
     if request.scheme == "https":
@@ -58,7 +58,7 @@ def forgotten(request: Request) -> list[tuple[str, str]]:
     When it sends several cookies of our name, somebody else has set one, for this path or one above it: all go, or nobody could log in again.
     """
     if len(_tokens_of(request)) < 2:
-        return [kept(request, "")]
+        return [set_cookie_header(request, "")]
     parts = request.path.split("/")
     above = ["/".join(parts[:end]) for end in range(1, len(parts) + 1)]
     host = request.site.partition("://")[2].partition(":")[0]
@@ -69,7 +69,7 @@ def forgotten(request: Request) -> list[tuple[str, str]]:
     ]
 
 
-async def session_of(visit: Visit, token: str) -> Session | None:
+async def session_of(visit: PageRequest, token: str) -> Session | None:
     """Whom a token stands for; None when it stands for nobody any more."""
     if not token or not token.isascii():
         return None
@@ -87,7 +87,7 @@ def _session(token: str, reply: Reply) -> Session:
     return Session(token, user["id"], user["name"], *place, roles, absent)
 
 
-async def log_in(visit: Visit) -> tuple[Session | None, dict[str, str]]:
+async def log_in(visit: PageRequest) -> tuple[Session | None, dict[str, str]]:
     """What the form of the log-in page brings: a session, or what to say on that page (`message`, and `receipt` when a passcode is missing)."""
     domain = {"name": visit.field("domain") or "Default"}
     user: dict[str, Any] = {"name": visit.field("name"), "domain": domain}
@@ -123,22 +123,22 @@ async def log_in(visit: Visit) -> tuple[Session | None, dict[str, str]]:
     return session if session.project_id else await _in_some_project(visit, session), {}
 
 
-async def _in_some_project(visit: Visit, session: Session) -> Session:
+async def _in_some_project(visit: PageRequest, session: Session) -> Session:
     """A person without a project of their own begins in the first that they belong to."""
     projects = await projects_of(visit, session)
     found = await into_project(visit, session, projects[0]["id"]) if projects else None
     return found or session
 
 
-async def projects_of(visit: Visit, session: Session) -> list[dict[str, Any]]:
+async def projects_of(visit: PageRequest, session: Session) -> list[dict[str, Any]]:
     """The projects that a person may enter, by name."""
     shown = {"x-auth-token": session.token}
     reply = await visit.ask("GET", "/identity/v3/auth/projects", headers=shown)
-    found: list[dict[str, Any]] = checked("The identity service", reply).body["projects"]
+    found: list[dict[str, Any]] = raise_for_status("The identity service", reply).body["projects"]
     return sorted(found, key=lambda one: str(one["name"]))
 
 
-async def into_project(visit: Visit, session: Session, project_id: str) -> Session | None:
+async def into_project(visit: PageRequest, session: Session, project_id: str) -> Session | None:
     """The same person in another project; None when they may not."""
     identity = {"methods": ["token"], "token": {"id": session.token}}
     scope = {"project": {"id": project_id}}
@@ -146,14 +146,14 @@ async def into_project(visit: Visit, session: Session, project_id: str) -> Sessi
     return _session(reply.headers["x-subject-token"], reply) if reply.status == 201 else None
 
 
-async def set_password(visit: Visit, user_id: str, old: str, new: str) -> Reply:
+async def set_password(visit: PageRequest, user_id: str, old: str, new: str) -> Reply:
     """A person's own change of password; the old one is proof enough."""
     wanted = {"user": {"original_password": old, "password": new}}
     path = f"/identity/v3/users/{quote(user_id, safe='')}/password"
     return await visit.ask("POST", path, wanted)
 
 
-async def log_in_again(visit: Visit, session: Session, password: str) -> Session | None:
+async def log_in_again(visit: PageRequest, session: Session, password: str) -> Session | None:
     """The same person in the same project by a log-in of its own; None when a password is not enough."""
     user = {"id": session.user_id, "password": password}
     identity = {"methods": ["password"], "password": {"user": user}}
@@ -162,7 +162,7 @@ async def log_in_again(visit: Visit, session: Session, password: str) -> Session
     return _session(reply.headers["x-subject-token"], reply) if reply.status == 201 else None
 
 
-async def log_out(visit: Visit, session: Session) -> None:
+async def log_out(visit: PageRequest, session: Session) -> None:
     """End the token, for whoever may have it."""
     await visit.ask("DELETE", TOKENS, headers={"x-subject-token": session.token})
 
@@ -174,13 +174,13 @@ def came_from(request: Request) -> str:
     return referrer.removeprefix(request.site) if is_own else ""
 
 
-def is_from_own_page(request: Request) -> bool:
+def is_same_origin(request: Request) -> bool:
     """Whether a page of the console has sent a change; text browsers tell no origin, only the page."""
     origin = request.header("origin")
     return bool(came_from(request)) if origin is None else origin == request.site
 
 
-def own_page(path: str) -> str:
+def safe_redirect_target(path: str) -> str:
     """A page of the console to go to after the log-in: nothing else, whoever made the link."""
     is_own = path.startswith(f"{PREFIX}/") and "//" not in path.partition("?")[0]
     return path if is_own and "\\" not in path and path.isprintable() else f"{PREFIX}/overview"

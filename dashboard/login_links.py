@@ -18,7 +18,7 @@ class _Ticket(NamedTuple):
     until_us: int
 
 
-class Tickets:
+class LoginLinks:
     """What tickets stand for, in this process alone: a restart ends them."""
 
     def __init__(self, env: Env) -> None:

@@ -13,7 +13,7 @@ from dashboard import failures
 from dashboard.charts import ring_chart
 from dashboard.pages.admin.common import AWAY, STATES, absent, ask, headline
 from dashboard.render import show, size
-from dashboard.request_context import PREFIX, Reply, Visit, checked
+from dashboard.request_context import PREFIX, PageRequest, Reply, raise_for_status
 
 SLICES = 128
 SHOWN_MAX = 8
@@ -63,7 +63,7 @@ class Limit(NamedTuple):
         return f"{size(int(self.used * scale))} of {size(int(self.most * scale))}"
 
 
-async def overview(visit: Visit) -> Response:
+async def overview(visit: PageRequest) -> Response:
     """Everything that answers; the rest is named, unless the catalog does not have it."""
     silent: list[str] = []
 
@@ -126,8 +126,8 @@ async def overview(visit: Visit) -> Response:
     )
 
 
-async def _limits(visit: Visit, service: str, path: str) -> dict[str, int]:
-    reply = checked(service, await visit.ask("GET", path))
+async def _limits(visit: PageRequest, service: str, path: str) -> dict[str, int]:
+    reply = raise_for_status(service, await visit.ask("GET", path))
     found: dict[str, int] = reply.body["limits"]["absolute"]
     return found
 
@@ -232,7 +232,7 @@ def summary(cloud: dict[str, Any] | None, attention_count: int, project: str) ->
     return "All is well" if cloud else f"All is well in {project}"
 
 
-class Kind(NamedTuple):
+class ResourceSummary(NamedTuple):
     """Things of one kind, and what to do where there are none yet."""
 
     name: str
@@ -243,20 +243,20 @@ class Kind(NamedTuple):
 
 def here(
     account: Reply | None, compute: dict[str, int] | None, volumes: dict[str, int] | None
-) -> list[Kind]:
+) -> list[ResourceSummary]:
     """What the project has. Pure."""
     found = []
     if account:
         count = int(account.headers.get("x-account-container-count", 0))
         stored = size(int(account.headers.get("x-account-bytes-used", 0)))
         text = f"{stored} in {count:,} bucket{'s' * (count != 1)}" if count else ""
-        found.append(Kind("Buckets", "buckets", text, "Store files"))
+        found.append(ResourceSummary("Buckets", "buckets", text, "Store files"))
     if compute:
         count, memory = compute["totalInstancesUsed"], compute["totalRAMUsed"]
         text = f"{count:,} with {memory:,} MB of memory" if count else ""
-        found.append(Kind("Servers", "servers", text, "Start one"))
+        found.append(ResourceSummary("Servers", "servers", text, "Start one"))
     if volumes:
         count, space = volumes["totalVolumesUsed"], volumes["totalGigabytesUsed"]
         text = f"{count:,} with {space:,} GB" if count else ""
-        found.append(Kind("Volumes", "volumes", text, "Make a disk"))
+        found.append(ResourceSummary("Volumes", "volumes", text, "Make a disk"))
     return found

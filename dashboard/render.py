@@ -17,7 +17,7 @@ import jinja2
 from core.duration import duration
 from core.http.message import Request, Response
 from dashboard.login import projects_of
-from dashboard.request_context import PREFIX, Visit, sent
+from dashboard.request_context import PREFIX, PageRequest, sent
 
 HERE = Path(__file__).parent
 KINDS = {".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8"}
@@ -112,7 +112,7 @@ TEMPLATES.tests |= {"harmless": is_harmless, "reachable": is_reachable}
 TEMPLATES.globals |= {"prefix": PREFIX, "curl": CURL, "assets": f"{PREFIX}/assets/{STAMP}"}
 
 
-async def show(visit: Visit, template: str, status: int = 200, **shown: Any) -> Response:
+async def show(visit: PageRequest, template: str, status: int = 200, **shown: Any) -> Response:
     """A page for who is logged in. `projects` are what they may change to, asked for unless told."""
     session = visit.session
     if "projects" not in shown:
@@ -120,7 +120,7 @@ async def show(visit: Visit, template: str, status: int = 200, **shown: Any) -> 
     return bare(visit, template, status, session=session, **shown)
 
 
-async def ask_first(visit: Visit, title: str, warning: str, button: str, back: str) -> Response:
+async def confirm(visit: PageRequest, title: str, warning: str, button: str, back: str) -> Response:
     """Say what a form is about to do: it comes back with `sure`, and otherwise as it was."""
     return await show(
         visit,
@@ -133,7 +133,7 @@ async def ask_first(visit: Visit, title: str, warning: str, button: str, back: s
     )
 
 
-def bare(visit: Visit, template: str, status: int = 200, **shown: Any) -> Response:
+def bare(visit: PageRequest, template: str, status: int = 200, **shown: Any) -> Response:
     """A page for anybody."""
     text = TEMPLATES.get_template(template).render(visit=visit, **shown)
     if "session" in shown:  # here, so that no form can forget it

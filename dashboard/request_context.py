@@ -16,7 +16,7 @@ from core.env import Env
 from core.errors import NotFound, Refused, RingstackError, Unavailable
 from core.http.message import Body, Request, Response
 from core.rpc.service_server import whole
-from dashboard.login_links import Tickets
+from dashboard.login_links import LoginLinks
 from dashboard.session import Session
 
 PREFIX = "/console"
@@ -47,7 +47,7 @@ class Reply(NamedTuple):
     body: Any
 
 
-class Site(NamedTuple):
+class ConsoleContext(NamedTuple):
     """What all visits share. `objects` reaches the object store from this machine.
 
     `object_url` is where browsers find it, if an operator has said so; otherwise at `object_port` of the host that they came to.
@@ -59,7 +59,7 @@ class Site(NamedTuple):
     object_url: str
     object_port: int
     region: str
-    tickets: Tickets
+    tickets: LoginLinks
 
 
 def is_number(text: str) -> bool:
@@ -67,10 +67,10 @@ def is_number(text: str) -> bool:
     return text.isdecimal() and len(text) <= DIGITS_MAX
 
 
-class Visit:
+class PageRequest:
     """A request, with what its page needs."""
 
-    def __init__(self, site: Site, request: Request, place: Mapping[str, str]) -> None:
+    def __init__(self, site: ConsoleContext, request: Request, place: Mapping[str, str]) -> None:
         self.site = site
         self.request = request
         self.place = place  # variables of the path
@@ -162,7 +162,7 @@ class Visit:
         body: bytes = b"",
         account: str = "",
     ) -> Reply:
-        """One request to an account of the object store, the visitor's unless told, by Swift's API. Raises as `checked`, and Unavailable."""
+        """One request to an account of the object store, the visitor's unless told, by Swift's API. Raises as `raise_for_status`, and Unavailable."""
         account = account or self.session.account
         path = "/".join(("/v1", account, *(quote(name) for name in names)))
         if query:
@@ -174,7 +174,7 @@ class Visit:
         }
         found = await self.site.objects.call(method, path, body, headers=sent)
         reply = Reply(found.status, found.headers, found.json())
-        return checked("The object store", reply, found.body.decode("utf-8", "replace"))
+        return raise_for_status("The object store", reply, found.body.decode("utf-8", "replace"))
 
 
 def reason_of(body: Any) -> str:
@@ -186,7 +186,7 @@ def reason_of(body: Any) -> str:
     return next((one for one in said if isinstance(one, str) and one), "")
 
 
-def checked(service: str, reply: Reply, text: str = "") -> Reply:
+def raise_for_status(service: str, reply: Reply, text: str = "") -> Reply:
     """An answer that is a success. Raises RingstackError in the service's own words."""
     if reply.status < 300:
         return reply
@@ -207,7 +207,7 @@ def noted(error: RingstackError, headers: Mapping[str, str]) -> RingstackError:
     return error
 
 
-async def end_each(chosen: Sequence[str], end: Callable[[str], Awaitable[Any]]) -> None:
+async def delete_each(chosen: Sequence[str], end: Callable[[str], Awaitable[Any]]) -> None:
     """Delete each of what was chosen; what has gone already is as wanted.
 
     All have their turn before a refusal of one is told. Raises the first one's RingstackError.

@@ -14,8 +14,8 @@ from core.sql.rows import Row
 from imaged import protection
 from imaged.db import images
 from imaged.db import visibility as sight
-from imaged.db.images import Seen
-from imaged.service import Library
+from imaged.db.images import VisibleImage
+from imaged.service import Service
 
 
 def is_admin(context: RequestContext) -> bool:
@@ -28,14 +28,14 @@ def sees_everything(context: RequestContext) -> bool:
     return is_admin(context) or context.may("service_api")
 
 
-async def seen(context: RequestContext, db: Connection) -> Seen:
+async def seen(context: RequestContext, db: Connection) -> VisibleImage:
     """The image of the path. Raises Fault 404."""
     context.absence_is_open = True
     image_id = context.variables["image_id"]
     return await images.find(db, context.identity, image_id, everything=sees_everything(context))
 
 
-def allow(context: RequestContext, found: Seen, rule: str | None = None) -> None:
+def allow(context: RequestContext, found: VisibleImage, rule: str | None = None) -> None:
     """Pass a rule for an image. Raises Fault 403, or 404 for who may not see it."""
     about = sight.target(found.row, context.identity, member=found.member)
     name = rule or context.rule
@@ -47,24 +47,26 @@ def allow(context: RequestContext, found: Seen, rule: str | None = None) -> None
     context.allow(name, about)
 
 
-def may(context: RequestContext, found: Seen, rule: str) -> bool:
+def may(context: RequestContext, found: VisibleImage, rule: str) -> bool:
     """Whether a rule would be passed."""
     return context.may(rule, sight.target(found.row, context.identity, member=found.member))
 
 
-async def open_image(context: RequestContext, db: Connection, rule: str | None = None) -> Seen:
+async def open_image(
+    context: RequestContext, db: Connection, rule: str | None = None
+) -> VisibleImage:
     """The image of the path, with a rule passed for it. Raises Fault 403 or 404."""
     found = await seen(context, db)
     allow(context, found, rule)
     return found
 
 
-def may_touch(library: Library, context: RequestContext, verb: str, name: str) -> bool:
+def may_touch(library: Service, context: RequestContext, verb: str, name: str) -> bool:
     """Whether property protection lets the caller do `verb` with a property."""
     return protection.may(library.settings.property_protection, verb, name, context.identity.roles)
 
 
-def check_touch(library: Library, context: RequestContext, verb: str, name: str) -> None:
+def check_touch(library: Service, context: RequestContext, verb: str, name: str) -> None:
     """The same, or Fault 403."""
     if not may_touch(library, context, verb, name):
         raise forbidden(f"Property '{name}' is protected")

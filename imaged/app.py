@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from core.api.app import App, Authenticate, Dialect
+from core.api.app import ApiConventions, App, Authenticate
 from core.api.fault import JSON, Fault
 from core.api.route import Route, RouteTable
 from core.auth.policy import Policy
@@ -32,7 +32,7 @@ from imaged.api.tasks import Tasks
 from imaged.content import Contents
 from imaged.migrations import SCHEMA
 from imaged.rules import RULES
-from imaged.service import Library
+from imaged.service import Service as Library
 from imaged.worker import worker_of
 from volume.contract import Volumes
 
@@ -140,6 +140,6 @@ def make_service(library: Library, authenticate: Authenticate, address: str) -> 
         policy=library.policy,
         authenticate=authenticate,
         address=address,
-        dialect=Dialect(refuse, cross_origin=True),
+        dialect=ApiConventions(refuse, cross_origin=True),
     )
     return Service(app, worker, library)

@@ -17,7 +17,7 @@ from functools import partial
 from typing import NamedTuple
 
 from core.errors import NotFound, Refused
-from imaged.service import Library
+from imaged.service import Service
 from volume.contract import BLOCK_BYTES, BLOCK_STORAGE, Disk, Extent
 
 PIECE_BYTES = 4 << 20
@@ -116,7 +116,7 @@ async def pieces(chunks: AsyncIterator[bytes], size: int = PIECE_BYTES) -> Async
 class Contents:
     """The volumes of images."""
 
-    def __init__(self, library: Library) -> None:
+    def __init__(self, library: Service) -> None:
         self._library = library
         self._volumes = library.volumes
 

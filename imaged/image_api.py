@@ -23,11 +23,11 @@ from imaged import access, limits, locations, quota, states
 from imaged.attributes import UUID
 from imaged.content import Digests
 from imaged.db import images, registry
-from imaged.db.images import Seen
+from imaged.db.images import VisibleImage
 from imaged.ingest.upload import columns
 from imaged.locations import Location
 from imaged.patch import Change
-from imaged.service import Library
+from imaged.service import Service
 
 __all__ = ["Image", "ImageAPI", "Location"]
 
@@ -52,7 +52,7 @@ class Image(msgspec.Struct, frozen=True):
 class ImageAPI:
     """Images for services of the same process."""
 
-    def __init__(self, library: Library) -> None:
+    def __init__(self, library: Service) -> None:
         self._library = library
 
     async def image(self, db: Connection, context: RequestContext, image: str) -> Image:
@@ -63,7 +63,7 @@ class ImageAPI:
             access.allow(asked, found)
         return self._shown(asked, found.row)
 
-    async def _find(self, db: Connection, context: RequestContext, image: str) -> Seen:
+    async def _find(self, db: Connection, context: RequestContext, image: str) -> VisibleImage:
         everything = access.sees_everything(context)
         if re.fullmatch(UUID, image):
             # never a name: anybody may give an image that of a deleted one's id

@@ -15,7 +15,7 @@ from core.jobs import attempt
 from core.jobs.attempt import AttemptLost
 from core.jobs.queue import Job, JobQueue, Requester
 from core.sql.database import Connection, after_commit
-from imaged.service import Library
+from imaged.service import Service
 from imaged.tables import work
 
 DEADLINE_S = 7 * 86_400  # a slow client may take days, and so may the bytes of a large image
@@ -36,7 +36,7 @@ AT_BYTES = (INTAKE, IMPORT, ADOPT, CONVERT, HASH)
 
 
 def job(
-    library: Library, kind: str, subject_id: str, project_id: str | None, **parameters: Any
+    library: Service, kind: str, subject_id: str, project_id: str | None, **parameters: Any
 ) -> Job:
     """Something to be done with an image, for the project that owns it. What is slow has its share of places as if it were one."""
     whose = Requester(kind if kind in SLOW else project_id or "", "")
@@ -44,21 +44,21 @@ def job(
     return Job(library.new_id(), kind, subject_id, whose, now_us, DEADLINE_S, parameters=parameters)
 
 
-async def add(db: Connection, library: Library, wanted: Job) -> None:
+async def add(db: Connection, library: Service, wanted: Job) -> None:
     """Have it done, once for each thing and kind."""
     if not await JOBS.has(db, wanted.subject_id, wanted.kind):
         await JOBS.add(db, wanted)
     after_commit(db, "image", library.wake)
 
 
-async def discard(db: Connection, library: Library, volume_id: str) -> None:
+async def discard(db: Connection, library: Service, volume_id: str) -> None:
     """Have a volume removed that no image names any more; "" is none."""
     if volume_id:
         await add(db, library, job(library, DISCARD, volume_id, None))
 
 
 @contextlib.asynccontextmanager
-async def leaving_nothing(library: Library, volume_id: str) -> AsyncIterator[None]:
+async def leaving_nothing(library: Service, volume_id: str) -> AsyncIterator[None]:
     """Should the attempt that makes a volume in this block be over before its end, what it has made goes."""
     try:
         yield

@@ -48,7 +48,7 @@ class Order(NamedTuple):
     descending: bool
 
 
-class Wanted(NamedTuple):
+class ListQuery(NamedTuple):
     """What a list request asks for. `visibility`: None, one of the API's values, or `all`."""
 
     tests: tuple[Test, ...]
@@ -60,7 +60,7 @@ class Wanted(NamedTuple):
     owner: str | None  # one of the tests, worth a filter in SQL
 
 
-def wanted(query: Query) -> Wanted:
+def wanted(query: Query) -> ListQuery:
     """A request's query, checked. Raises Fault 400."""
     visibility = query.get("visibility")
     if visibility and visibility not in {*VISIBILITIES, "all"}:
@@ -76,7 +76,7 @@ def wanted(query: Query) -> Wanted:
         tests.append(lambda row: set(tags) <= set(row["tags"]))
     if "os_hidden" not in query:
         tests.append(lambda row: not row["os_hidden"])
-    return Wanted(
+    return ListQuery(
         tuple(tests),
         order_of(query, SORT_KEYS),
         limit_of(query),
@@ -193,7 +193,9 @@ def _listed(text: str) -> frozenset[str]:
     return frozenset(found)
 
 
-def shows(row: Row, request: Wanted, *, project_id: str, admin: bool, status: str | None) -> bool:
+def shows(
+    row: Row, request: ListQuery, *, project_id: str, admin: bool, status: str | None
+) -> bool:
     """Whether a list shows an image. `status`: the caller's project's as a member of it, or None."""
     own = bool(project_id) and row["owner"] == project_id
     if not admin and not own:

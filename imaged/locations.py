@@ -29,7 +29,7 @@ from imaged.db import images, tasks
 from imaged.formats.detect import CONVERTED, bootable
 from imaged.ingest.conversion import INSTALL, installed
 from imaged.ingest.upload import EMPTY
-from imaged.service import STORE, Library
+from imaged.service import STORE, Service
 
 log = logging.getLogger("ringstack.imaged")
 
@@ -59,7 +59,7 @@ def parsed(url: str) -> Location | None:
 
 async def begin(
     db: Connection,
-    library: Library,
+    library: Service,
     row: Row,
     source: Location,
     *,
@@ -93,7 +93,7 @@ async def begin(
     )
 
 
-async def adopt(library: Library, job: Row) -> Finish:
+async def adopt(library: Service, job: Row) -> Finish:
     """Begin a volume at the snapshot, one of this attempt's own. Raises Refused when it cannot be had, Unavailable."""
     task, contents = job["parameters"], Contents(library)
     source = parsed(task["url"])
@@ -129,7 +129,7 @@ async def adopt(library: Library, job: Row) -> Finish:
     return finish
 
 
-async def on_adopt_failure(library: Library, db: Connection, job: Row, reason: str) -> None:
+async def on_adopt_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
     """The image is killed, and its task says why."""
     log.warning("image %s does not get its contents: %s", job["subject_id"], reason)
     now_us = library.now_us()
@@ -141,7 +141,7 @@ async def on_adopt_failure(library: Library, db: Connection, job: Row, reason: s
         await library.callbacks.notify(db, "image", Event.AFTER_UPDATE, [row["id"]])
 
 
-async def want_boot_form(db: Connection, library: Library, row: Row) -> None:
+async def want_boot_form(db: Connection, library: Service, row: Row) -> None:
     """Have an active image made into a form that volumes begin from."""
     await rows.update(db, images.TABLE, row["id"], {"boot_form": states.WANTED})
     await job_queue.add(
@@ -149,7 +149,7 @@ async def want_boot_form(db: Connection, library: Library, row: Row) -> None:
     )
 
 
-async def with_boot_form(library: Library, row: Row) -> Row:
+async def with_boot_form(library: Service, row: Row) -> Row:
     """An active image as it is once the form that a volume begins from is there, or cannot be made. It may take minutes.
 
     Raises Fault 404 when the image is deleted meanwhile, 409 when there can be no such form.

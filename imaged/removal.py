@@ -8,10 +8,10 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged.content import Contents
 from imaged.db import images, registry, tasks
-from imaged.service import Library
+from imaged.service import Service
 
 
-async def remove(library: Library, job: Row) -> Finish:
+async def remove(library: Service, job: Row) -> Finish:
     """Remove a deleted image's bytes, and then its row; its id is never given again. Raises Unavailable while somebody reads them."""
     image_id = job["subject_id"]
     await registry.check_unread(library, image_id)
@@ -30,7 +30,7 @@ async def remove(library: Library, job: Row) -> Finish:
     return finish
 
 
-async def discard(library: Library, job: Row) -> Finish:
+async def discard(library: Service, job: Row) -> Finish:
     """Remove a volume, unless an image names it. A name is given once, so nobody comes to name it after that."""
     table, volume_id = images.TABLE, job["subject_id"]
     async with library.database.write() as db:  # whoever may still have been writing has ended

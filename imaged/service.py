@@ -17,7 +17,7 @@ from volume.contract import Volumes
 STORE = "ringstack"  # the one store there is, as the API names stores
 
 
-class Library(NamedTuple):
+class Service(NamedTuple):
     """The composition of one image service.
 
     `node` is this machine; `owner` names this process among all that there ever were: what it has begun is its own until its lease ends.

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from core.errors import Refused
 from core.http.download import Fetcher
-from core.http.external_client import Outside
+from core.http.external_client import GuardedClient
 from core.jobs.worker import Finish, JobHandler, Worker
 from core.sql import rows
 from core.sql.database import Connection
@@ -16,25 +16,25 @@ from imaged.ingest import hashing, upload
 from imaged.ingest import importer as importing
 from imaged.ingest.conversion import Converter
 from imaged.ingest.importer import Importer
-from imaged.ingest.upload import Intake
-from imaged.service import Library
+from imaged.ingest.upload import Uploader
+from imaged.service import Service
 
 SIDE_BY_SIDE = 8  # half of it for one project
 
 
-def worker_of(library: Library) -> tuple[Worker[Library], Intake]:
+def worker_of(library: Service) -> tuple[Worker[Service], Uploader]:
     """One process's share of the work, and the intake of requests, which are attempts as well."""
-    handlers: dict[str, JobHandler[Library]] = {}
+    handlers: dict[str, JobHandler[Service]] = {}
     worker = Worker(
         library, job_queue.JOBS, handlers, tidy=tasks.forget_expired, side_by_side=SIDE_BY_SIDE
     )
     contents = Contents(library)
-    taken = Intake(library, contents, worker)
-    allowed = Outside(library.settings.networks(), library.settings.download_ports)
+    taken = Uploader(library, contents, worker)
+    allowed = GuardedClient(library.settings.networks(), library.settings.download_ports)
     importer = Importer(library, taken, Fetcher(allowed))
     converter = Converter(library, contents)
 
-    async def convert(_: Library, job: Row) -> Finish:
+    async def convert(_: Service, job: Row) -> Finish:
         return await _convert(library, converter, job)
 
     handlers |= {
@@ -49,7 +49,7 @@ def worker_of(library: Library) -> tuple[Worker[Library], Intake]:
     return worker, taken
 
 
-async def _convert(library: Library, converter: Converter, job: Row) -> Finish:
+async def _convert(library: Service, converter: Converter, job: Row) -> Finish:
     """Make the form of an image that volumes begin from. Raises Refused when there can be none, Unavailable."""
     async with library.database.read() as db:
         row = await rows.by_id(db, images.TABLE, job["subject_id"])
@@ -64,7 +64,7 @@ async def _convert(library: Library, converter: Converter, job: Row) -> Finish:
     return finish
 
 
-async def on_convert_failure(library: Library, db: Connection, job: Row, reason: str) -> None:
+async def on_convert_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
     """There is no such form; whoever asks again has it tried again."""
     del library, reason
     await rows.update(db, images.TABLE, job["subject_id"], {"boot_form": states.IMPOSSIBLE})

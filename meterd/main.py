@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 CONNECT_S = 5.0
 
 
-class Keeper:
+class LazyPointStore:
     """The points, from the first call on. Before there are any, nobody needs what they take in memory."""
 
     def __init__(self, env: RealEnv, cluster: Cluster) -> None:
@@ -79,14 +79,14 @@ async def serve(data: Path) -> None:
     installation = Installation(data)
     env = RealEnv()
     cluster = connect(installation, env)
-    keeper = Keeper(env, cluster)
+    keeper = LazyPointStore(env, cluster)
     calls = Calls(env, installation.secrets().cluster_key, keeper.open)
     await calls.frames.listen(installation.meter_socket)
     await cluster.wait_up(CONNECT_S)
     metrics_port = await daemon.serve_metrics(Metrics(keeper.figures))
     daemon.report_ready({"metrics": metrics_port})
     keeping = asyncio.create_task(keeper.keep())
-    told = asyncio.create_task(daemon.until_told(asyncio.Event()))
+    told = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
     await daemon.while_running(told, [keeping])
     keeping.cancel()
     calls.frames.close()

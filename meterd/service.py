@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from core.api.app import uuid_text
 from core.api.context import RequestContext
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
 from core.env import Env
@@ -44,7 +44,7 @@ class Service:
     alarm_policy: Policy
     series_policy: Policy
     measures: Measures
-    apps: LocalApps  # the other services, asked as a client asks them
+    apps: InProcessClient  # the other services, asked as a client asks them
     roles_of: RolesOf  # none for who may change nothing in a project any more
     node: str = "localhost"
     choices: Path | None = None  # where operators say what is measured; None: nowhere

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.app import App, Authenticate, Dialect
+from core.api.app import ApiConventions, App, Authenticate
 from core.api.route import Route, RouteTable
 from core.sql.database import migrate
 from networkd.api.address_groups import AddressGroups
@@ -72,5 +72,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=Dialect(refusal),
+        dialect=ApiConventions(refusal),
     )

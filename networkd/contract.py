@@ -205,7 +205,7 @@ class HostState(msgspec.Struct, frozen=True):
         return frozenset(guests | {router.id for router in self.routers})
 
 
-class Kept(msgspec.Struct, frozen=True):
+class RetainedPort(msgspec.Struct, frozen=True):
     """A port that its host has, and was neither told to have nor to remove; `number` is that of its network's VXLAN."""
 
     network_id: str
@@ -228,7 +228,7 @@ class HostReport(msgspec.Struct, frozen=True):
     routers: tuple[str, ...] = ()
     physical: dict[str, str] = {}  # physical network that the machine carries: its bridge there
     faults: dict[str, str] = {}  # id of what could not be made: why
-    kept: dict[str, Kept] = {}
+    kept: dict[str, RetainedPort] = {}
     mtus: dict[str, int] = {}
 
 

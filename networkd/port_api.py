@@ -84,7 +84,7 @@ class PortAPI:
         usable = sa.and_(own | table.c.shared, table.c.admin_state_up, ~table.c.external)
         wanted = table.c.id.in_(ids) if ids else usable
         statement = sa.select(table).where(wanted).order_by(table.c.created_us, table.c.id)
-        found = [row for row in await rows.rows(db, statement) if networks.may_see(asker, row)]
+        found = [row for row in await rows.fetch_all(db, statement) if networks.may_see(asker, row)]
         return [one for one in await _networks(db, found) if ids or one.subnet_ids]
 
     async def network(self, db: Connection, network_id: str) -> Network:
@@ -93,7 +93,7 @@ class PortAPI:
 
     async def subnets(self, db: Connection, ids: Collection[str]) -> dict[str, Subnet]:
         """Those of these subnets that are there, by id, whoever may see them."""
-        found = await rows.among(db, network.subnet, "id", ids) if ids else []
+        found = await rows.filter_in(db, network.subnet, "id", ids) if ids else []
         return {row["id"]: subnet_of(row) for row in found}
 
     async def group_ids(
@@ -105,7 +105,7 @@ class PortAPI:
             table.c.project_id == asker.identity.project_id,
             table.c.id.in_(names) | table.c.name.in_(names),
         )
-        every = await rows.rows(db, statement)
+        every = await rows.fetch_all(db, statement)
         held = [row for row in every if asker.may("get_security_group", of=row)]
         return [_group_id(held, name) for name in names]
 
@@ -115,7 +115,7 @@ class PortAPI:
         """Names, by id, of those security groups that the caller may see."""
         asker = context.under(self._service.policy)
         statement = sa.select(security_groups.TABLE).where(security_groups.TABLE.c.id.in_(ids))
-        every = await rows.rows(db, statement) if ids else []
+        every = await rows.fetch_all(db, statement) if ids else []
         return {row["id"]: row["name"] for row in every if asker.may("get_security_group", of=row)}
 
     async def groups_of(
@@ -136,7 +136,9 @@ class PortAPI:
         """Names of networks that somebody is on already, by id."""
         table = network.network
         statement = sa.select(table.c.id, table.c.name).where(table.c.id.in_(ids))
-        return {row["id"]: row["name"] for row in await rows.rows(db, statement)} if ids else {}
+        return (
+            {row["id"]: row["name"] for row in await rows.fetch_all(db, statement)} if ids else {}
+        )
 
     async def port(self, db: Connection, context: RequestContext, port_id: str) -> Port:
         """A port that the caller may see. Raises NotFound."""
@@ -148,7 +150,7 @@ class PortAPI:
 
         There is no question for the ports of a device: `device_id` is the word of a port's owner, who may name anybody's server.
         """
-        found = await rows.among(db, ports.TABLE, "id", port_ids, "created_us", "id")
+        found = await rows.filter_in(db, ports.TABLE, "id", port_ids, "created_us", "id")
         return await _ports(db, await self._ports.shown(db, found)) if found else []
 
     async def create_port(
@@ -310,7 +312,9 @@ async def _networks(db: Connection, found: Sequence[Row]) -> list[Network]:
     """Networks with their subnets, oldest first."""
     carried = await networks.carried(db)
     subnets: dict[str, list[str]] = {row["id"]: [] for row in found}
-    for subnet in await rows.among(db, network.subnet, "network_id", subnets, "created_us", "id"):
+    for subnet in await rows.filter_in(
+        db, network.subnet, "network_id", subnets, "created_us", "id"
+    ):
         subnets[subnet["network_id"]].append(subnet["id"])
     return [
         Network(
@@ -329,7 +333,7 @@ async def _ports(db: Connection, views: Sequence[View]) -> list[Port]:
     """Ports with the floating addresses that lead to them."""
     names = [view["id"] for view in views]
     leading: dict[str, list[str]] = {}
-    for row in await rows.among(db, router.floatingip, "port_id", names, "created_us", "id"):
+    for row in await rows.filter_in(db, router.floatingip, "port_id", names, "created_us", "id"):
         leading.setdefault(row["port_id"], []).append(row["floating_ip_address"])
     return [_port(view, leading.get(view["id"], ())) for view in views]
 

@@ -27,12 +27,12 @@ from cryptography.x509.oid import NameOID
 from core.errors import Corrupt, Refused
 from core.real import make_directory, write_durably
 from core.rpc.membership import (
-    Roster,
+    Membership,
     Signed,
     decode_signed,
     encode_signed,
     signed_bytes,
-    told_bytes,
+    signed_payload,
 )
 from core.rpc.mtls import AUTHORITY, AUTHORITY_KEY, CERTIFICATE, KEY, ROSTER
 
@@ -91,7 +91,7 @@ def fingerprint(authority_pem: bytes) -> bytes:
     return hashlib.sha256(certificate.public_bytes(Encoding.DER)).digest()
 
 
-def sign(directory: Path, roster: Roster) -> Signed:
+def sign(directory: Path, roster: Membership) -> Signed:
     """Sign a list of nodes. Raises Refused on a node that is not the keeper."""
     return Signed(roster, _load_key(directory / AUTHORITY_KEY).sign(signed_bytes(roster)))
 
@@ -102,7 +102,7 @@ def verify(authority_pem: bytes, data: bytes | memoryview) -> Signed:
     public = x509.load_pem_x509_certificate(authority_pem).public_key()
     assert isinstance(public, Ed25519PublicKey)
     try:
-        public.verify(signed.signature, told_bytes(data))
+        public.verify(signed.signature, signed_payload(data))
     except InvalidSignature:
         raise Corrupt("BadSignature", "the keeper has not signed this list of nodes") from None
     return signed

@@ -34,7 +34,7 @@ CALL_S = 5.0
 TELL_S = 2.0
 
 
-class Spread:
+class Gossip:
     """Links to all other nodes, and what they have that is newer.
 
     `on_return` is told the names of nodes that answer and did not before, again until it returns True.
@@ -91,14 +91,14 @@ class Spread:
         roster = self._trust.roster()
         return [one for one in roster.members if one.name != self._node]
 
-    async def _ask_list(self, member: Member) -> tuple[Link, wire.Standing]:
+    async def _ask_list(self, member: Member) -> tuple[Link, wire.NodeStatus]:
         """What a node has; its list is taken if it is newer."""
         link = self._links.get(member)
         if link is None:
             link = Link(self._env, member.address, self._key, trust=self._trust, node=member.name)
             self._links[member] = link
         link.start()
-        standing = wire.decode(await ask(link, wire.STANDING), wire.Standing)
+        standing = wire.decode(await ask(link, wire.STANDING), wire.NodeStatus)
         if standing.roster > self._trust.roster().version:
             await self._take_roster(await ask(link, wire.ROSTER))
         return link, standing

@@ -42,7 +42,7 @@ async def fetch_authority(address: str, fingerprint: bytes, *, wait_s: float = 0
     return pem
 
 
-async def join(address: str, pem: bytes, application: wire.Application) -> wire.Welcome:
+async def join(address: str, pem: bytes, application: wire.JoinRequest) -> wire.JoinResponse:
     """Apply at the keeper, which any node names. Raises Refused, Conflict, Unavailable, Corrupt."""
     context = _context()
     context.load_verify_locations(cadata=pem.decode("ascii"))
@@ -50,7 +50,7 @@ async def join(address: str, pem: bytes, application: wire.Application) -> wire.
     for _ in range(REDIRECTS_MAX):
         reply = await _call(address, wire.JOIN, wire.encode(application), context)
         if reply.status != wire.ELSEWHERE:
-            return wire.decode(_body(reply), wire.Welcome)
+            return wire.decode(_body(reply), wire.JoinResponse)
         address = bytes(reply.body).decode().removeprefix("tls:")
     raise Unavailable("NoKeeper", "the nodes do not agree on who the keeper is; try again")
 

@@ -24,7 +24,7 @@ SECRET_BYTES = 24
 TOKENS_MAX = 1000
 
 
-class Kept(msgspec.Struct, frozen=True):
+class StoredToken(msgspec.Struct, frozen=True):
     """What is stored of a token."""
 
     digest: bytes
@@ -52,7 +52,7 @@ def keep(directory: Path, secret: bytes, *, until_us: int, now_us: int) -> None:
     kept = [one for one in _load(directory) if one.until_us > now_us]
     if len(kept) >= TOKENS_MAX:
         raise Refused("TooManyTokens", "there are too many tokens that nobody has used")
-    _store(directory, [*kept, Kept(_digest(secret), until_us)])
+    _store(directory, [*kept, StoredToken(_digest(secret), until_us)])
 
 
 def check(directory: Path, secret: bytes, now_us: int) -> None:
@@ -73,12 +73,12 @@ def _digest(secret: bytes) -> bytes:
     return hashlib.sha256(secret).digest()
 
 
-def _load(directory: Path) -> list[Kept]:
+def _load(directory: Path) -> list[StoredToken]:
     try:
-        return msgspec.json.decode((directory / FILE).read_bytes(), type=list[Kept])
+        return msgspec.json.decode((directory / FILE).read_bytes(), type=list[StoredToken])
     except (FileNotFoundError, msgspec.MsgspecError):
         return []
 
 
-def _store(directory: Path, kept: list[Kept]) -> None:
+def _store(directory: Path, kept: list[StoredToken]) -> None:
     write_durably(directory / FILE, msgspec.json.encode(kept))

@@ -22,7 +22,7 @@ from core.rpc.mtls import Trust
 from core.runtime import daemon
 from noded import device_cluster_record
 from noded.conductor import RingFiles, conduct, follow_throttle
-from noded.gossip import Spread
+from noded.gossip import Gossip
 from noded.scraping import scrape_for_ever
 from noded.server import NodeServer
 from proxy.s3 import storage_class
@@ -95,14 +95,14 @@ async def serve(data: Path) -> None:
     if trust is not None:
         server = NodeServer(env, installation, trust, agent.hurry)
         await server.listen()
-        spread = Spread(
+        spread = Gossip(
             env, installation, trust, cluster.install, lambda nodes: welcome(rings, nodes)
         )
         tasks.append(asyncio.create_task(spread.run_for_ever()))
-        tasks.append(asyncio.create_task(daemon.follow_roster(trust, server.frames)))
+        tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
         tasks.append(asyncio.create_task(device_cluster_record.give_for_ever(installation, trust)))
     daemon.report_ready({"metrics": metrics_port})
-    told = asyncio.create_task(daemon.until_told(asyncio.Event()))
+    told = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
     await daemon.while_running(told, tasks)  # without repair nobody would miss what is lost
     for task in tasks:
         task.cancel()

@@ -16,11 +16,11 @@ import msgspec
 from core.data_format import DATA_FORMAT, describe_mismatch
 from core.errors import Conflict, Refused
 from core.installation import Config, Installation, identity_url
-from core.rpc.membership import Member, Roster, decode_signed, encode_signed
+from core.rpc.membership import Member, Membership, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY, ROSTER
 from noded import certificate_authority, join_token
 from noded.shared_keys import KINDS
-from noded.wire import Application, Readdressed, Welcome
+from noded.wire import JoinRequest, JoinResponse, Readdressed
 from ring.draft import Draft
 from ring.epoch import Epoch
 from ring.file import encode_epoch
@@ -47,7 +47,7 @@ def found(installation: Installation, config: Config) -> None:
         directory, certificate, (directory / AUTHORITY).read_bytes()
     )
     member = Member(config.node, address, config.zone, config.ring_region)
-    roster = Roster(1, config.node, ()).with_member(member)
+    roster = Membership(1, config.node, ()).with_member(member)
     certificate_authority.store_roster(directory, certificate_authority.sign(directory, roster))
 
 
@@ -60,7 +60,7 @@ def take_name(installation: Installation, config: Config) -> None:
     )
     certificate_authority.store_certificate(directory, certificate, authority_pem(directory))
     member = Member(config.node, listed.address, config.zone, listed.ring_region)
-    roster = Roster(old.version + 1, config.node, (member,), old.removed)
+    roster = Membership(old.version + 1, config.node, (member,), old.removed)
     certificate_authority.store_roster(directory, certificate_authority.sign(directory, roster))
 
 
@@ -81,7 +81,7 @@ def authority_pem(directory: Path) -> bytes:
     return (directory / AUTHORITY).read_bytes()
 
 
-def roster_of(installation: Installation) -> Roster:
+def roster_of(installation: Installation) -> Membership:
     """The newest list on this node. Raises Refused before the node belongs to a cluster."""
     try:
         return decode_signed((installation.identity / ROSTER).read_bytes()).roster
@@ -100,7 +100,7 @@ def require_keeper(installation: Installation) -> None:
         raise Refused("NotKeeper", f"this is the keeper's work: ask node {roster.keeper}{where}")
 
 
-def require_newest(roster: Roster, epoch: Epoch | None) -> None:
+def require_newest(roster: Membership, epoch: Epoch | None) -> None:
     """Raises Refused when the ring names nodes that the list does not know: a newer list would be overwritten.
 
     So it is for a moment after this node was put back to an older copy; the others tell it theirs.
@@ -115,7 +115,7 @@ def require_newest(roster: Roster, epoch: Epoch | None) -> None:
         )
 
 
-def admit(installation: Installation, application: Application, now_us: int) -> Welcome:
+def admit(installation: Installation, application: JoinRequest, now_us: int) -> JoinResponse:
     """Let a machine in: certificate, list, devices staged. Raises Refused, Conflict, Corrupt.
 
     The token is looked at and used up under the ring's lock: of many that come with it, one gets in.
@@ -145,7 +145,7 @@ def admit(installation: Installation, application: Application, now_us: int) -> 
         store.write_draft(draft)
         certificate_authority.store_roster(directory, signed)
     config = installation.config()
-    return Welcome(
+    return JoinResponse(
         certificate,
         encode_signed(signed),
         encode_epoch(epoch),
@@ -160,7 +160,7 @@ def admit(installation: Installation, application: Application, now_us: int) -> 
     )
 
 
-def is_repeated_join(roster: Roster, epoch: Epoch, member: Member) -> bool:
+def is_repeated_join(roster: Membership, epoch: Epoch, member: Member) -> bool:
     """Return True if an earlier join listed this node, but never gave it a device in the ring.
 
     A join can fail on the new machine after the first node has listed it. The operator may then
@@ -185,7 +185,7 @@ def key_files(installation: Installation) -> dict[str, bytes]:
     }
 
 
-def with_devices(draft: Draft, epoch: Epoch, application: Application) -> Draft:
+def with_devices(draft: Draft, epoch: Epoch, application: JoinRequest) -> Draft:
     """The wanted ring with a new node's devices; what an earlier try left of them is replaced."""
     member = application.member
     if devices_of(epoch.devices, member.name):

@@ -70,10 +70,10 @@ class NodeServer:
         await self.frames.listen(self._installation.socket("noded"))
         await self.frames.listen(f"tls:{self._config.cluster_listen}")
 
-    def standing(self) -> wire.Standing:
+    def standing(self) -> wire.NodeStatus:
         """What this node has now."""
         numbers = self._store.numbers()
-        return wire.Standing(
+        return wire.NodeStatus(
             self._config.node,
             numbers[-1] if numbers else 0,
             self._trust.roster().version,
@@ -225,7 +225,7 @@ class NodeServer:
     def _join(self, call: Frame) -> bytes:
         from noded import primary as keeper
 
-        application = wire.decode(call.body, wire.Application)
+        application = wire.decode(call.body, wire.JoinRequest)
         welcome = keeper.admit(self._installation, application, self._env.wall_us())
         log.info(
             "node %s has joined with %d devices", application.member.name, len(application.devices)

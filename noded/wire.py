@@ -34,7 +34,7 @@ LIST = 18  # guest; body: a signed list, for a node whose own may be older: its 
 T = TypeVar("T")
 
 
-class Standing(msgspec.Struct, array_like=True, frozen=True):
+class NodeStatus(msgspec.Struct, array_like=True, frozen=True):
     """What a node has: numbers of its newest ring and list, how fast it lets data move, and a digest of its keys."""
 
     node: str
@@ -51,7 +51,7 @@ class Refusal(msgspec.Struct, array_like=True, frozen=True):
     message: str
 
 
-class Application(msgspec.Struct, array_like=True, frozen=True):
+class JoinRequest(msgspec.Struct, array_like=True, frozen=True):
     """A machine that wants to join: who it is, its public key (PEM), and its devices' directories."""
 
     secret: bytes
@@ -70,7 +70,7 @@ class Readdressed(msgspec.Struct, array_like=True, frozen=True):
     ring: bytes
 
 
-class Welcome(msgspec.Struct, array_like=True, frozen=True):
+class JoinResponse(msgspec.Struct, array_like=True, frozen=True):
     """Everything a new node needs: certificate, list, ring, and the installation's own files."""
 
     certificate: bytes

@@ -21,7 +21,7 @@ from objectd import wire
 from objectd.index import rows
 from objectd.index.rows import BlobRow, RegisterRow
 from objectd.log import record as records
-from objectd.log.record import Place
+from objectd.log.record import LogPosition
 from objectd.log.segment_scanner import Scanned
 
 if TYPE_CHECKING:
@@ -143,7 +143,7 @@ class Damage:
         """Damage that has not been replaced; what was told longest ago comes first."""
         return wire.Damages(_rotated(self.pieces, limit), _rotated(self.registers, limit))
 
-    async def _keep(self, place: Place) -> None:
+    async def _keep(self, place: LogPosition) -> None:
         device, disk = self._device, self._device.disk
         if disk.free_bytes() < KEPT_FREE_BYTES:
             return
@@ -153,7 +153,7 @@ class Damage:
         except (OSError, Corrupt) as error:
             log.warning("%s: no copy of it was kept: %s", device.identity.name, error)
 
-    def _store(self, place: Place, raw: bytes) -> None:
+    def _store(self, place: LogPosition, raw: bytes) -> None:
         disk = self._device.disk
         disk.make_directory(DIRECTORY)
         kept = [name for name in disk.list_directory(DIRECTORY) if name.endswith(".record")]

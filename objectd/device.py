@@ -35,7 +35,7 @@ from objectd.index.register_row import apply_register
 from objectd.index.rows import BlobRow, RegisterRow, StatsRow
 from objectd.log import record as records
 from objectd.log.hints import Hinted, hint_path, read_hint
-from objectd.log.record import BlobHead, Place, RegisterHead
+from objectd.log.record import BlobHead, LogPosition, RegisterHead
 from objectd.log.segment_list import PATH as LIST_PATH
 from objectd.log.segment_list import lost_places, write_list
 from objectd.log.segment_scanner import Scanned, read_beside
@@ -86,7 +86,7 @@ class Device:
         self.log = Log(disk, self.state.log_key)
         self.log.on_failure = self._distrust_index
         self._listed: tuple[list[int], int] | None = None  # segments, and the active one
-        self.lost: list[Place] = []  # of the log, of which nothing is known any more
+        self.lost: list[LogPosition] = []  # of the log, of which nothing is known any more
         self._ranges = RangeStats(index, self.partition_of)
         self._segment_live: dict[int, int] = {}
         self._segments_dirty: set[int] = set()
@@ -272,7 +272,7 @@ class Device:
         if front is None and scanned.header.kind == records.REGISTER:
             size = scanned.header.body_bytes
             at = scanned.place.offset + scanned.place.length - size
-            body = self.log.read_record(Place(scanned.place.segment, at, size))
+            body = self.log.read_record(LogPosition(scanned.place.segment, at, size))
             if not scanned.intact or not records.body_matches(scanned.header, scanned.head, body):
                 log.error("%s: a register in segment %d is damaged", *self._names(scanned))
                 body = b""
@@ -404,7 +404,7 @@ class Device:
         """Key of a piece in this device's index."""
         return rows.blob_key(self.partition_of(blob), blob, fragment)
 
-    def account_segment(self, place: Place, sign: int) -> None:
+    def account_segment(self, place: LogPosition, sign: int) -> None:
         """Count a record as living (sign 1) or dead (-1) in its segment."""
         live = self._segment_live.get(place.segment, 0) + sign * place.length
         self._segment_live[place.segment] = live
@@ -518,7 +518,7 @@ class Device:
         """
         return self._applied if self._applied is not None else self.log.synced
 
-    def unseen(self, place: Place) -> bool:
+    def unseen(self, place: LogPosition) -> bool:
         """The index as it is on the disk does not know of this record: a start applies it again, and may rely on it."""
         return (place.segment, place.offset) >= self._committed
 
@@ -562,7 +562,7 @@ class Device:
         wall_us = self.env.wall_us()
         prefix = records.encode_prefix(kind, key, head, body_bytes, wall_us)
 
-        def appended(result: Place | OSError) -> None:
+        def appended(result: LogPosition | OSError) -> None:
             if isinstance(result, OSError):
                 done(result)
                 return
@@ -605,7 +605,7 @@ class Device:
     ) -> None:
         """Append a record of an old segment again, unchanged (compaction)."""
 
-        def appended(result: Place | OSError) -> None:
+        def appended(result: LogPosition | OSError) -> None:
             if isinstance(result, OSError):
                 done(result)
             else:
@@ -650,7 +650,7 @@ class Device:
         blobs: Sequence[bytes],
         done: Callable[[OSError | None], None],
         *,
-        limit: Place | None = None,
+        limit: LogPosition | None = None,
     ) -> None:
         """Forget blobs; of each only copies before `limit` (the new record itself by default)."""
         # a drop that is only written again concerns nothing that is appended now
@@ -663,7 +663,7 @@ class Device:
         pieces: Sequence[bytes],
         done: Callable[[OSError | None], None],
         *,
-        limit: Place | None = None,
+        limit: LogPosition | None = None,
     ) -> None:
         """Forget pieces (blob id and fragment), as `write_drop` forgets blobs."""
         written = while_counted(self._dropping, pieces, done) if limit is None else done

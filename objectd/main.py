@@ -29,9 +29,9 @@ from objectd.device import Device, DeviceIdentity
 from objectd.identity import read_identity, refresh_identity, write_identity
 from objectd.index.lmdb import LmdbError, LmdbIndex
 from objectd.maintenance import compact
-from objectd.maintenance.device_recovery import Care
+from objectd.maintenance.device_recovery import DeviceMaintenance
 from objectd.placement import Placement
-from objectd.rollback_marker import Note, forget_notes
+from objectd.rollback_marker import RollbackMarker, forget_notes
 from objectd.rpc.server import ObjectServer
 from objectd.state import read_state
 from ring.device import Device as RingDevice
@@ -149,7 +149,7 @@ async def open_device(
         raise
     log.info("device %s recovered %d records", identity.name, device.recovered_records)
     try:
-        note = Note(device, known)
+        note = RollbackMarker(device, known)
         note.check()
     except BaseException:
         device.close(clean=False)
@@ -159,7 +159,7 @@ async def open_device(
     return device
 
 
-def let_go(note: Note, lock: int) -> None:
+def let_go(note: RollbackMarker, lock: int) -> None:
     """A device has been closed: note how far it came, and let others open it."""
     try:
         note.keep()
@@ -316,7 +316,7 @@ async def serve(data: Path, name: str) -> None:
         care.leave(device)
 
     opening = Opening(env, installation, begin, leave)
-    care = Care(server, opening.opened, opening.usable)
+    care = DeviceMaintenance(server, opening.opened, opening.usable)
     wanted = served_by(epoch.devices, config.node, name)
     await opening.first(wanted, epoch.settings)
     own = installation.socket(name)
@@ -331,10 +331,10 @@ async def serve(data: Path, name: str) -> None:
         asyncio.create_task(compact.run_for_ever(opening.opened)),
     ]
     if trust is not None:
-        tasks.append(asyncio.create_task(daemon.follow_roster(trust, server.frames)))
+        tasks.append(asyncio.create_task(daemon.watch_membership(trust, server.frames)))
     served = len(opening.opened)
     daemon.report_ready({"metrics": port, "served": served, "refused": len(wanted) - served})
-    await daemon.until_told(asyncio.Event())
+    await daemon.wait_for_signal(asyncio.Event())
     for task in tasks:
         task.cancel()
     await care.stop()

@@ -17,7 +17,7 @@ from objectd import wire
 from objectd.index import rows
 from objectd.index.rows import RegisterRow
 from objectd.log import record as records
-from objectd.log.record import Place
+from objectd.log.record import LogPosition
 from objectd.log.segment_scanner import Scanned
 from objectd.rpc.in_flight import while_counted
 
@@ -103,7 +103,7 @@ class Reclaim:
         names: Sequence[Name],
         done: Done,
         *,
-        limit: Place | None = None,
+        limit: LogPosition | None = None,
     ) -> None:
         """Forget names of a range held at these ballots or older, where they lie before `limit`.
 

@@ -66,7 +66,7 @@ def doubt_older_copy(device: Device, opened: int, noted: Noted) -> None:
         device.begin_doubt(noted.ceiling_us)
 
 
-class Note:
+class RollbackMarker:
     """The notes of one device; `known` is the file that says that this machine has had it."""
 
     def __init__(self, device: Device, known: Path) -> None:

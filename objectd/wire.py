@@ -123,7 +123,7 @@ class PrepareSeries(msgspec.Struct, array_like=True, frozen=True):
     generation: Word = 0
 
 
-class Held(msgspec.Struct, array_like=True, frozen=True):
+class ReplicaState(msgspec.Struct, array_like=True, frozen=True):
     """What a replica holds. An absent register has ballot ZERO. Body: summary + meta + inline as wanted.
 
     `floor`: the range's (empty: none): what was accepted at or below it may have been reclaimed.
@@ -660,7 +660,7 @@ _encoder = msgspec.msgpack.Encoder()
 encode = _encoder.encode
 decode_prepare = msgspec.msgpack.Decoder(Prepare).decode
 decode_prepare_series = msgspec.msgpack.Decoder(PrepareSeries).decode
-decode_held = msgspec.msgpack.Decoder(Held).decode
+decode_held = msgspec.msgpack.Decoder(ReplicaState).decode
 decode_accept = msgspec.msgpack.Decoder(Accept).decode
 decode_accept_all = msgspec.msgpack.Decoder(AcceptAll).decode
 decode_refusal = msgspec.msgpack.Decoder(Refusal).decode

@@ -9,7 +9,7 @@ from proxy.access.principal import People
 
 
 class Accounts(Protocol):
-    """`proxy.authenticator.Gate`, as those see it who decide about access."""
+    """`proxy.authenticator.Authenticator`, as those see it who decide about access."""
 
     async def domain_of(self, account: str) -> str:
         """Id of the domain of an account's project, "" when there is none. Raises Unavailable."""

@@ -33,7 +33,15 @@ from proxy.archive_names import (
 )
 from proxy.encryption.bucket_default import ATTRIBUTE as ENCRYPTION
 from store.contract import AttributeChange, Check, Finish, Store
-from store.record import OBJECTS, Draft, Found, ListQuery, ObjectName, ObjectRecord, ObjectRow
+from store.record import (
+    OBJECTS,
+    Draft,
+    ListQuery,
+    ObjectName,
+    ObjectRecord,
+    ObjectRow,
+    StoredObject,
+)
 
 TRIES_MAX = 8
 
@@ -41,7 +49,7 @@ TRIES_MAX = 8
 class Write(Protocol):
     """A write that lacks but its condition."""
 
-    def __call__(self, *, check: Check | None) -> Awaitable[Found]:
+    def __call__(self, *, check: Check | None) -> Awaitable[StoredObject]:
         """Do it."""
         ...
 
@@ -125,7 +133,7 @@ class ArchivingStore:
         check: Check | None = None,
         hashed: bool = True,
         policy: str = "",
-    ) -> Found:
+    ) -> StoredObject:
         """See the port. Raises Conflict("Contended") when another write has come between."""
         put = partial(self._store.put_object, hashed=hashed, policy=policy)
         archive = await self._archive(where, check)
@@ -152,20 +160,20 @@ class ArchivingStore:
         check: Check | None = None,
         series: str = "",
         stored: Callable[[], None] | None = None,
-    ) -> Found:
+    ) -> StoredObject:
         """See the port."""
         put = partial(self._store.put_bytes, where, body, draft, series=series, stored=stored)
         return await self._replace(where, put, check)
 
     async def copy_object(
         self,
-        source: Found,
+        source: StoredObject,
         where: ObjectName,
         draft: Draft,
         *,
         check: Check | None = None,
         policy: str | None = None,
-    ) -> Found:
+    ) -> StoredObject:
         """See the port."""
         copy = partial(self._store.copy_object, source, where, draft, policy=policy)
         return await self._replace(where, copy, check)
@@ -173,14 +181,14 @@ class ArchivingStore:
     async def compose_object(
         self,
         where: ObjectName,
-        pieces: Sequence[tuple[Found, int, int]],
+        pieces: Sequence[tuple[StoredObject, int, int]],
         draft: Draft,
         *,
         check: Check | None = None,
         adopt: bool = False,
         request_id: bytes = b"",
         policy: str = "",
-    ) -> Found:
+    ) -> StoredObject:
         """See the port."""
         compose = partial(
             self._store.compose_object,
@@ -211,7 +219,7 @@ class ArchivingStore:
 
     # -- archives ------------------------------------------------------------------------------
 
-    async def _replace(self, where: ObjectName, write: Write, check: Check | None) -> Found:
+    async def _replace(self, where: ObjectName, write: Write, check: Check | None) -> StoredObject:
         """A write that can be tried again: what it replaces is archived before."""
         archive = await self._archive(where, check)
         if archive is None:

@@ -1,6 +1,6 @@
 """The way in: tokens, access keys and log-ins become callers here, and nowhere else.
 
-`Gate` is what both dialects see. `LinkGate` verifies tokens in this process and asks the identity service for
+`Authenticator` is what both dialects see. `LinkGate` verifies tokens in this process and asks the identity service for
 what a token does not hold; the tests have a gate of fixed credentials.
 """
 
@@ -27,7 +27,7 @@ class Login(NamedTuple):
     expires_us: int
 
 
-class Gate(Accounts, Protocol):
+class Authenticator(Accounts, Protocol):
     """Turns what clients present into callers, and knows accounts."""
 
     async def identify(self, token: str) -> Identity:

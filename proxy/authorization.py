@@ -17,11 +17,11 @@ from core.observability.trace import note
 from proxy.access import container_acl, ownership, policy
 from proxy.access.actions import reads
 from proxy.access.condition import UNKNOWN
-from proxy.access.decision import Question, Verdict, decide, needs_object
+from proxy.access.decision import AccessDecision, AccessRequest, decide, needs_object
 from proxy.access.public_access_block import block_of
 from proxy.accounts import Accounts
 from proxy.archive_names import ARCHIVE, ARCHIVE_ROWS_MAX, STACK, archive_of, prefix_of
-from proxy.bucket_directory import Place
+from proxy.bucket_directory import BucketLocation
 from proxy.caller import Identity
 from proxy.snapshot import Snapshot
 from store.contract import Check, Store
@@ -40,7 +40,7 @@ LIST_READS = frozenset({"s3:GetObject", "s3:ListBucket"})
 LIST_WRITES = frozenset({"s3:PutObject", "s3:DeleteObject", "s3:AbortMultipartUpload"})
 
 
-class Asker(NamedTuple):
+class AccessRequester(NamedTuple):
     """Who asks, and what rules may want to know of the request. `context` is called only where there is a policy."""
 
     identity: Identity
@@ -49,7 +49,7 @@ class Asker(NamedTuple):
     accounts: Accounts
 
 
-class Answer(NamedTuple):
+class AuthorizationResult(NamedTuple):
     """An authorization result, with the inputs needed to repeat the decision on another record.
 
     `allowed` is the overall result. `by_fallback`: a Swift ACL allows the request unless the
@@ -57,8 +57,8 @@ class Answer(NamedTuple):
     """
 
     allowed: bool
-    question: Question
-    verdict: Verdict
+    question: AccessRequest
+    verdict: AccessDecision
     attributes: Mapping[str, str]
     by_fallback: bool = False
     depends_on_object: bool = False
@@ -71,7 +71,9 @@ class Answer(NamedTuple):
 
 
 def with_reauthorization(
-    answers: Iterable[Answer | None], check: Check | None, refuse: Callable[[], Refused]
+    answers: Iterable[AuthorizationResult | None],
+    check: Check | None,
+    refuse: Callable[[], Refused],
 ) -> Check | None:
     """Return a commit condition that repeats the object-dependent `answers`, then runs `check`.
 
@@ -91,7 +93,7 @@ def with_reauthorization(
     return reauthorize
 
 
-def is_bound(attributes: Mapping[str, str]) -> bool:
+def is_restricted(attributes: Mapping[str, str]) -> bool:
     """Whether rules of a container may keep its own people from something."""
     return not BINDING.isdisjoint(attributes)
 
@@ -101,14 +103,16 @@ def has_policy(identity: Identity, attributes: Mapping[str, str]) -> bool:
     return policy.ATTRIBUTE in attributes or identity.holder.policies is not None
 
 
-def is_own(identity: Identity, account: str, action: str) -> bool:
+def is_allowed_by_role(identity: Identity, account: str, action: str) -> bool:
     """Whether a caller's role alone lets them do it, where nothing binds them."""
     return identity.admin or (
         identity.account == account and (identity.operator or (identity.reader and reads(action)))
     )
 
 
-async def ask(store: Store, asker: Asker, action: str, place: Place, target: Snapshot) -> Answer:
+async def authorize(
+    store: Store, asker: AccessRequester, action: str, place: BucketLocation, target: Snapshot
+) -> AuthorizationResult:
     """Authorize `action` on `target`, which is the container itself if it has no object name.
 
     The target is read only if its record can change the result. A caller that serves the object
@@ -116,7 +120,7 @@ async def ask(store: Store, asker: Asker, action: str, place: Place, target: Sna
     Raises Unavailable.
     """
     attributes, container, key = place.attributes, target.where.container, _key_of(target.where)
-    question = Question(asker.identity.principal, action, place.account, container, key)
+    question = AccessRequest(asker.identity.principal, action, place.account, container, key)
     if has_policy(asker.identity, attributes):
         question = await _told(question, asker)
     depends_on_object = bool(key) and needs_object(question, attributes)
@@ -131,7 +135,7 @@ async def ask(store: Store, asker: Asker, action: str, place: Place, target: Sna
     by_list = allowed and not verdict.allowed
     reason = "the container's own list lets the caller in" if by_list else verdict.reason
     note(f"{action} on {container}/{key} is {'allowed' if allowed else 'denied'}: {reason}")
-    return Answer(allowed, question, verdict, attributes, by_list, depends_on_object)
+    return AuthorizationResult(allowed, question, verdict, attributes, by_list, depends_on_object)
 
 
 def _key_of(where: ObjectName) -> str:
@@ -140,8 +144,8 @@ def _key_of(where: ObjectName) -> str:
 
 
 async def _archive_denial(
-    store: Store, asker: Asker, question: Question, attributes: Mapping[str, str]
-) -> Verdict | None:
+    store: Store, asker: AccessRequester, question: AccessRequest, attributes: Mapping[str, str]
+) -> AccessDecision | None:
     """Return the verdict of an X-Versions-Location archive whose policy denies this deletion.
 
     In that mode a DELETE also deletes the newest archived copy. The caller needs no grant on the
@@ -170,7 +174,7 @@ async def _archive_denial(
     return None
 
 
-async def _told(question: Question, asker: Asker) -> Question:
+async def _told(question: AccessRequest, asker: AccessRequester) -> AccessRequest:
     """With all that policies may ask: the circumstances, and the numbers that they may call accounts by. Raises Unavailable."""
     principal, number_of = question.principal, asker.accounts.number_of
     if principal.account and not principal.number:
@@ -226,7 +230,7 @@ def context_of(
     return found
 
 
-async def _by_container_acl(asker: Asker, action: str, place: Place) -> bool:
+async def _by_container_acl(asker: AccessRequester, action: str, place: BucketLocation) -> bool:
     """What the lists that Swift keeps with a container let others do there."""
     kind = ""
     if action in LIST_READS:

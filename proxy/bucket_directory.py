@@ -15,14 +15,14 @@ from core.env import Env
 from core.errors import Conflict, NotFound, PreconditionFailed
 from proxy.access.principal import ACCOUNT_PREFIX, project_of
 from store.contract import Check, Store
-from store.record import Draft, Found, ObjectName, ObjectRecord
+from store.record import Draft, ObjectName, ObjectRecord, StoredObject
 
 ACCOUNT, ROOM = ".buckets", "names"
 OWNER = "s3:bucket-owner"
 TRIES = 5
 
 
-class Place(NamedTuple):
+class BucketLocation(NamedTuple):
     """A bucket that was found: whose it is, the attributes of its record, at most a second old, and what its owner calls it."""
 
     account: str
@@ -37,7 +37,7 @@ class Directory:
         self._env = env
         self._store = store
 
-    async def find(self, name: str, account: str = "") -> Place | None:
+    async def find(self, name: str, account: str = "") -> BucketLocation | None:
         """The bucket that somebody of an account ("" for nobody) means by a name.
 
         Any container can be named with its project: there, one that is missing is found as a closed one, for nobody to learn which there are.
@@ -45,7 +45,7 @@ class Directory:
         if account:
             try:
                 attributes = await self._store.container_attributes(account, name)
-                return Place(account, attributes, name)
+                return BucketLocation(account, attributes, name)
             except NotFound:
                 pass
         project, colon, rest = name.partition(":")
@@ -59,9 +59,9 @@ class Directory:
                 return None
             owner = found.record.attributes[OWNER]
         try:
-            return Place(owner, await self._store.container_attributes(owner, name), name)
+            return BucketLocation(owner, await self._store.container_attributes(owner, name), name)
         except NotFound:
-            return Place(owner, {}, name) if colon else None
+            return BucketLocation(owner, {}, name) if colon else None
 
     async def claim(self, name: str, account: str) -> bool:
         """Have others mean the account's bucket by its name; False: another account's has it. Raises Unavailable."""
@@ -96,13 +96,13 @@ class Directory:
             return False
         return True
 
-    async def _claim_on(self, name: str) -> Found | None:
+    async def _claim_on(self, name: str) -> StoredObject | None:
         try:
             return await self._store.get_object(_where(name))
         except NotFound:
             return None
 
-    async def _put(self, name: str, draft: Draft, before: Found | None) -> None:
+    async def _put(self, name: str, draft: Draft, before: StoredObject | None) -> None:
         try:
             await self._store.put_bytes(_where(name), b"", draft, check=_still(before))
         except NotFound:
@@ -114,7 +114,7 @@ def _where(name: str) -> ObjectName:
     return ObjectName(ACCOUNT, ROOM, name)
 
 
-def _still(before: Found | None) -> Check:
+def _still(before: StoredObject | None) -> Check:
     """The condition that a claim is as it was found."""
     etag = None if before is None else before.record.etag
 

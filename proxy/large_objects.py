@@ -24,7 +24,7 @@ from core.errors import Conflict, Corrupt, NotFound
 from core.limits import LISTING_LIMIT_MAX
 from proxy.snapshot import Snapshot
 from store.contract import Store
-from store.record import Found, ListQuery, ObjectName
+from store.record import ListQuery, ObjectName, StoredObject
 
 SLO = "swift:slo"
 DLO = "swift:dlo"
@@ -46,7 +46,7 @@ class Permit(Protocol):
         ...
 
 
-async def read_permitted(store: Store, where: ObjectName, permit: Permit | None) -> Found:
+async def read_permitted(store: Store, where: ObjectName, permit: Permit | None) -> StoredObject:
     """Return the current version of an object, after `permit` has authorized that same record.
 
     Raises NotFound and the errors of `permit`.
@@ -142,7 +142,9 @@ class LargeObject:
     `modified_us` are those of the manifest, or of a link's target.
     """
 
-    def __init__(self, store: Store, found: Found, *, permit: Permit | None, depth: int) -> None:
+    def __init__(
+        self, store: Store, found: StoredObject, *, permit: Permit | None, depth: int
+    ) -> None:
         self._store = store
         self._permit = permit
         self._depth = depth
@@ -271,7 +273,9 @@ class LargeObject:
 class DynamicObject(LargeObject):
     """A dynamic large object: whatever is listed under a prefix now."""
 
-    def __init__(self, store: Store, found: Found, *, permit: Permit | None, depth: int) -> None:
+    def __init__(
+        self, store: Store, found: StoredObject, *, permit: Permit | None, depth: int
+    ) -> None:
         super().__init__(store, found, permit=permit, depth=depth)
         mark = unquote(found.record.attributes[DLO]).removeprefix("/")
         container, _, self._prefix = mark.partition("/")
@@ -331,7 +335,7 @@ def listed_etag(etag: str) -> str:
 class LinkedObject(LargeObject):
     """A symbolic link to a plain object."""
 
-    def __init__(self, store: Store, target: Found) -> None:
+    def __init__(self, store: Store, target: StoredObject) -> None:
         super().__init__(store, target, permit=None, depth=0)
         self.digest = self.etag
 
@@ -349,7 +353,7 @@ class LinkedObject(LargeObject):
 
 
 async def open_large(
-    store: Store, found: Found, *, permit: Permit | None = None, depth: int = 0
+    store: Store, found: StoredObject, *, permit: Permit | None = None, depth: int = 0
 ) -> LargeObject | None:
     """The large object that a record stands for, or None for a plain object.
 
@@ -370,7 +374,9 @@ async def open_large(
     return None
 
 
-async def follow(store: Store, found: Found, *, permit: Permit | None = None) -> Found:
+async def follow(
+    store: Store, found: StoredObject, *, permit: Permit | None = None
+) -> StoredObject:
     """The object at the end of a chain of symbolic links.
 
     Raises NotFound, Conflict("LinkLoop") for a chain that is too long, and Conflict("LinkChanged") when
@@ -393,7 +399,7 @@ async def follow(store: Store, found: Found, *, permit: Permit | None = None) ->
     return found
 
 
-def check_pin(pinned: str | None, found: Found) -> None:
+def check_pin(pinned: str | None, found: StoredObject) -> None:
     """Refuse a target that is not what a link was pinned to; Conflict("LinkChanged")."""
     if pinned is None:
         return

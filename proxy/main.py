@@ -28,11 +28,11 @@ from core.runtime import daemon
 from proxy import expirer
 from proxy.archiving_store import ArchivingStore
 from proxy.authenticator import LinkGate
-from proxy.encryption.bucket_default import Default
+from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.master_keys import FileMasters, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from proxy.iam_relay import Relay
-from proxy.router import Front
+from proxy.router import Router
 from proxy.s3 import storage_class
 from proxy.s3.app import S3Front
 from proxy.swift.app import SwiftFront
@@ -66,7 +66,7 @@ async def serve(data: Path, number: int) -> None:
         env,
         masters,
         StoredKeys(store, env, masters),
-        default=Default() if config.encrypt_objects else None,
+        default=BucketEncryption() if config.encrypt_objects else None,
     )
     archiving.copies_by = encrypted
     api = ServiceLink.to_api(env, installation)
@@ -87,7 +87,7 @@ async def serve(data: Path, number: int) -> None:
     if number == 0:
         tasks.append(asyncio.create_task(expirer.run_for_ever(cluster, store)))
     daemon.report_ready({"http": port, "metrics": metrics_port})
-    await daemon.until_told(asyncio.Event())
+    await daemon.wait_for_signal(asyncio.Event())
     for task in tasks:
         task.cancel()
     await server.stop()
@@ -115,11 +115,11 @@ def make_front(
     access: AccessLog,
     *,
     is_useful: Callable[[], bool] = lambda: True,
-) -> Front:
+) -> Router:
     """Both dialects over one store."""
     public = urlsplit(config.public_object_url)
     domains = (*config.domains, *filter(None, [public.hostname]))
-    return Front(
+    return Router(
         env,
         S3Front(
             store,

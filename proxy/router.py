@@ -24,7 +24,7 @@ WEBSITE = b".s3-website"  # in hosts whose paths are all a bucket's
 S3_QUERY_MARKS = ("X-Amz-Algorithm=", "X-Amz-Signature=", "AWSAccessKeyId=")
 
 
-class Dialect(Protocol):
+class ApiHandler(Protocol):
     """A front end: every error is already in its own form when `handle` returns."""
 
     async def handle(self, request: Request) -> Response:
@@ -32,7 +32,7 @@ class Dialect(Protocol):
         ...
 
 
-class Front:
+class Router:
     """Names, routes, counts and logs requests.
 
     Who comes to the host of the `public_url` came by its scheme, whatever the last proxy on the way speaks.
@@ -41,8 +41,8 @@ class Front:
     def __init__(
         self,
         env: Env,
-        s3: Dialect,
-        swift: Dialect,
+        s3: ApiHandler,
+        swift: ApiHandler,
         *,
         metrics: Metrics,
         access: AccessLog,
@@ -53,7 +53,7 @@ class Front:
         self._env = env
         self._s3 = s3
         self._swift = swift
-        self.relay: Dialect | None = None  # to IAM and STS
+        self.relay: ApiHandler | None = None  # to IAM and STS
         self.traffic = Traffic(env)
         self._recorder = RequestRecorder(env, metrics, access)
 

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 
 from core.errors import NotFound
 from store.contract import Store
-from store.record import Found, ObjectName
+from store.record import ObjectName, StoredObject
 
 
 class Snapshot:
@@ -26,14 +26,14 @@ class Snapshot:
         store: Store,
         where: ObjectName,
         version_id: bytes | None = None,
-        found: Found | None = None,
+        found: StoredObject | None = None,
     ) -> None:
         self._store = store
         self.where = where
         self.version_id = version_id
-        self._result: Found | NotFound | None = found
+        self._result: StoredObject | NotFound | None = found
 
-    async def read(self) -> Found:
+    async def read(self) -> StoredObject:
         """Return the record. Raises the errors of `Store.get_object`; NotFound is cached too."""
         if self._result is None:
             try:

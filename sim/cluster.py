@@ -30,9 +30,9 @@ from store.cluster import Cluster
 from store.cluster_store import ClusterStore
 from store.rebalance.conductor import Conductor, Progress, conduct
 from store.registers import Registers
-from store.repair.agent import Done, heal, one_pass
+from store.repair.agent import PassResult, heal, one_pass
 from store.repair.registers import Compared
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 from store.sweep.orphans import Orphans, Swept
 from store.sweep.tombstones import Reclaimed, Tombstones
 from store.versions import LONG_BYTES
@@ -110,11 +110,11 @@ class ProxyNode:
             await asyncio.sleep(REPAIR_S)
             await self.repair()
 
-    async def repair(self) -> Done:
+    async def repair(self) -> PassResult:
         """One pass of the repair agent."""
         assert self._links is not None
         assert self.store is not None
-        return await one_pass(self._links, self.store, Pace(), compared=self.compared)
+        return await one_pass(self._links, self.store, Throttle(), compared=self.compared)
 
     async def _sweep_often(self) -> None:
         while True:
@@ -128,20 +128,22 @@ class ProxyNode:
         """Replace what devices have found bad."""
         assert self._links is not None
         assert self.store is not None
-        await heal(self._links, self.store, Pace())
+        await heal(self._links, self.store, Throttle())
 
     async def reclaim(self, older_than_us: int) -> Reclaimed:
         """One pass over the tombstones."""
         assert self._links is not None
         broken = frozenset(self._cluster.broken)
-        sweep = Tombstones(self._links, Pace(), older_than_us=older_than_us, broken=broken)
+        sweep = Tombstones(self._links, Throttle(), older_than_us=older_than_us, broken=broken)
         return await sweep.one_pass()
 
     async def sweep(self) -> Swept:
         """One pass of the orphan sweep."""
         assert self._links is not None
         broken = frozenset(self._cluster.broken)
-        return await Orphans(self._links, Pace(), slice_blobs=SLICE_BLOBS, broken=broken).one_pass()
+        return await Orphans(
+            self._links, Throttle(), slice_blobs=SLICE_BLOBS, broken=broken
+        ).one_pass()
 
     def kill(self) -> None:
         """End at once; what its clients were doing has no answer."""
@@ -208,7 +210,7 @@ class KeeperNode:
         links = Cluster(env, self.epoch, KEY, broken=broken)
         links.start()
         registers = Registers(links, broken=broken)
-        conductor = Conductor(links, registers, self, Pace(), broken=broken)
+        conductor = Conductor(links, registers, self, Throttle(), broken=broken)
         every_s = CONDUCT_S * (0.1 + env.random())
         asyncio.ensure_future(conduct(conductor, every_s, self._saw))  # noqa: RUF006
 

@@ -1,6 +1,6 @@
 """Simulated disks: what is synced survives; of what is not, a crash keeps some sectors and loses others.
 
-A `Platter` is the hardware and outlives crashes; a `SimDisk` is one process run's handle on it and dies
+A `DiskState` is the hardware and outlives crashes; a `SimDisk` is one process run's handle on it and dies
 with the process, so that code left over from a dead process can change nothing.
 """
 
@@ -19,7 +19,7 @@ from sim.faults import Faults
 SECTOR_BYTES = 512
 
 
-class Platter:
+class DiskState:
     """The durable state of one device: files by path, and what of them is synced."""
 
     def __init__(self, rng: random.Random, faults: Faults, capacity_bytes: int = 1 << 30) -> None:
@@ -148,7 +148,7 @@ def _old_records(data: bytearray) -> list[tuple[int, int, int]]:
 class SimDisk:
     """One process run's view of a platter."""
 
-    def __init__(self, platter: Platter) -> None:
+    def __init__(self, platter: DiskState) -> None:
         self.platter = platter
         self.dead = False
         self.gone = False  # under a process that lives

@@ -169,10 +169,10 @@ async def _live(
         await _until_done(partial(store.create_container, *room, policy=None, change={}))
         await _until_done(store.time.now_us)  # no clock leaps before anybody knows the time
         work += [
-            versioning_clients.Keeper(cluster, kept, f"v{number}").run(enables=not number)
+            versioning_clients.VersioningClient(cluster, kept, f"v{number}").run(enables=not number)
             for number in range(keeper_count)
         ]
-        work.append(versioning_clients.Tidier(cluster).run(versioning_clients.OPERATIONS))
+        work.append(versioning_clients.LifecycleRunner(cluster).run(versioning_clients.OPERATIONS))
     if moving and not loses_records(cluster.faults):
         work.append(Mover(cluster, keys, kept=bool(keeper_count)).run())
     await asyncio.gather(*work)

@@ -17,13 +17,13 @@ from objectd.index import rows
 from objectd.index.interface import MADE_AGAIN
 from objectd.index.memory import MemoryIndex
 from objectd.maintenance import compact
-from objectd.maintenance.device_recovery import Care
+from objectd.maintenance.device_recovery import DeviceMaintenance
 from objectd.maintenance.scrub import Scrub
 from objectd.placement import Placement
 from objectd.rollback_marker import Noted, doubt_older_copy, noted_of
 from objectd.rpc.server import ObjectServer
 from ring.epoch import Epoch
-from sim.disk import Platter, SimDisk
+from sim.disk import DiskState, SimDisk
 from sim.env import SimEnv
 from sim.mutant_classes import BROKEN_ACCEPTORS, BROKEN_DEVICES
 
@@ -64,7 +64,7 @@ class ObjectProcess:
         self.nodes: list[ObjectNode] = []
         self.server: ObjectServer | None = None
         self._opened: list[Device] = []
-        self._care: Care | None = None
+        self._care: DeviceMaintenance | None = None
 
     def start(self) -> None:
         """Open the devices, and serve."""
@@ -76,7 +76,7 @@ class ObjectProcess:
             self.env, KEY, {}, Placement(self.machine.epoch, self.machine.keep)
         )
         self._opened = []
-        self._care = Care(self.server, self._opened, self._usable)
+        self._care = DeviceMaintenance(self.server, self._opened, self._usable)
         self._open_missing()
         asyncio.ensure_future(self.server.frames.listen(f"tcp:{self.name}:{PORT}"))  # noqa: RUF006
         asyncio.ensure_future(self._open_often())  # noqa: RUF006
@@ -126,7 +126,7 @@ class ObjectNode:
         self.name = f"o{number}"
         self.process = process
         process.nodes.append(self)
-        self.platter = Platter(cluster.fork_rng(), cluster.faults)
+        self.platter = DiskState(cluster.fork_rng(), cluster.faults)
         self.platter.skip_sync = "skip-sync" in cluster.broken
         self.platter.trust_cache = "cache-is-evidence" in cluster.broken
         self.platter.ahead_bytes = 700

@@ -37,7 +37,7 @@ RULE = lifecycle.Rule("old", enabled=True, noncurrent_days=1, noncurrent_kept=NE
 RULE_DAY_US = 200_000
 
 
-class Keeper:
+class VersioningClient:
     """One client; what it knows of version ids comes from its own writes and from listings."""
 
     def __init__(self, cluster: SimCluster, history: History, name: str) -> None:
@@ -139,7 +139,7 @@ class Keeper:
         return any(one.kind == ENABLE and one.outcome == h.OK for one in self._history.operations)
 
 
-class Tidier:
+class LifecycleRunner:
     """Carries out the container's lifecycle rule, again and again, in processes that may die."""
 
     def __init__(self, cluster: SimCluster) -> None:

@@ -25,7 +25,7 @@ NESTED_STACK = "(nested stack)"
 
 async def told(db: Connection, row: Row) -> Row:
     """A stack as Heat's `abandon` and `export` tell it; stacks within it are among its resources."""
-    inner = await rows.among(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
+    inner = await rows.filter_in(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
     within = {one["id"]: one for one in inner if not one["deleted_us"]}
     resources: Row = {}
     for one in await stacks.resources_of(db, row["id"]):
@@ -49,7 +49,7 @@ async def told(db: Connection, row: Row) -> Row:
 
 async def give_up(db: Connection, service: Service, row: Row) -> None:
     """Forget a stack and those within it; what they stand for stays."""
-    tree = await rows.among(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
+    tree = await rows.filter_in(db, stacks.TABLE, "owner_id", [row["id"]], "created_us")
     for one in tree:
         if not one["deleted_us"]:
             await give_up(db, service, one)
@@ -78,7 +78,7 @@ def received(body: Mapping[str, Any]) -> tuple[Row, Row]:
     return {**body, **{name: data[name] for name in PARTS if data.get(name)}}, resources
 
 
-async def take_up(db: Connection, service: Service, stack: Row, resources: Row) -> None:
+async def adopt(db: Connection, service: Service, stack: Row, resources: Row) -> None:
     """Write down what a new stack is to find, before anybody looks at it. Snapshots stay with the stack that they are of."""
     now_us = service.now_us()
     held = [

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from core.api import query_protocol
-from core.api.app import App, Authenticate, Dialect
+from core.api.app import ApiConventions, App, Authenticate
 from core.api.route import PUBLIC, Route, RouteTable
 from core.sql.database import migrate
 from stackd.api.configs import Configs
@@ -17,7 +17,7 @@ from stackd.api.stacks import Stacks
 from stackd.api.template_info import Language
 from stackd.api.view import for_readers
 from stackd.cloudformation.api import NAMESPACE, CloudFormation
-from stackd.fault import refusal
+from stackd.fault import error_response
 from stackd.migrations import SCHEMA
 from stackd.service import Service
 from stackd.worker import worker_of
@@ -70,7 +70,7 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=Dialect(refusal),
+        dialect=ApiConventions(error_response),
     )
 
 
@@ -83,5 +83,5 @@ def make_query_app(service: Service, authenticate: Authenticate, address: str) -
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=Dialect(partial(query_protocol.refusal, NAMESPACE)),
+        dialect=ApiConventions(partial(query_protocol.refusal, NAMESPACE)),
     )

@@ -15,8 +15,8 @@ from urllib.parse import quote
 from core.errors import Conflict, NotFound, Refused
 from core.sql.rows import Row
 from stackd.fault import TemplateFault
-from stackd.resources.base import Task
-from stackd.template.definition import Design
+from stackd.resources.base import ResourceContext
+from stackd.template.definition import ResolvedTemplate
 from stackd.template.functions import UNKNOWN
 from stackd.template.hot import nearest
 
@@ -58,7 +58,9 @@ FORMS: Mapping[str, Callable[[str], Any]] = {  # each answers something true, or
 }
 
 
-async def check(task: Task, design: Design, before: Mapping[str, Any] | None = None) -> None:
+async def check(
+    task: ResourceContext, design: ResolvedTemplate, before: Mapping[str, Any] | None = None
+) -> None:
     """Raise TemplateFault for a value that does not keep one. What is empty is not asked about, nor what is as it was `before`."""
     asked = await task.service.offload(_asked, design, before or {})
     for (name, kind, value), constraint in asked.items():
@@ -69,7 +71,7 @@ async def check(task: Task, design: Design, before: Mapping[str, Any] | None = N
             raise TemplateFault(design.without_hidden(str(why)), place)
 
 
-def _asked(design: Design, before: Mapping[str, Any]) -> dict[tuple[str, str, str], Row]:
+def _asked(design: ResolvedTemplate, before: Mapping[str, Any]) -> dict[tuple[str, str, str], Row]:
     """Constraints by a parameter's name, their kind and a value. Raises TemplateFault for too many."""
     found: dict[tuple[str, str, str], Row] = {}
     count = 0
@@ -88,7 +90,7 @@ def _asked(design: Design, before: Mapping[str, Any]) -> dict[tuple[str, str, st
     return found
 
 
-async def _holds(task: Task, kind: str, value: str, place: str) -> bool:
+async def _holds(task: ResourceContext, kind: str, value: str, place: str) -> bool:
     try:
         if kind in FORMS:
             return bool(await task.service.offload(FORMS[kind], value))

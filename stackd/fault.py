@@ -69,7 +69,7 @@ class StackFault(Fault):
         self.kind = kind
 
 
-def refusal(fault: Fault) -> Response:
+def error_response(fault: Fault) -> Response:
     """The response to a refusal."""
     title = HTTPStatus(fault.status).phrase
     error = {

@@ -13,7 +13,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd import quota
 from stackd.db import stacks
-from stackd.template.definition import Wanted
+from stackd.template.definition import StackDefinition
 from stackd.template.hot import VERSION, VERSIONS
 
 KEPT_US = 30 * 86_400 * 1_000_000
@@ -25,7 +25,7 @@ def remembered(wanted: Row) -> Row:
     """What a deleted stack was to be, without its files; of a large one nothing, so that all take no more room than the living may. Pure."""
     kept = {**wanted, "files": {}}
     is_small = quota.size_of(kept) <= quota.ROOM_BYTES // KEPT_MAX
-    return kept if is_small else dict(msgspec.to_builtins(Wanted({VERSION: VERSIONS[-1]})))
+    return kept if is_small else dict(msgspec.to_builtins(StackDefinition({VERSION: VERSIONS[-1]})))
 
 
 async def forget(db: Connection, now_us: int, kept_max: int = KEPT_MAX) -> None:
@@ -40,6 +40,6 @@ async def forget(db: Connection, now_us: int, kept_max: int = KEPT_MAX) -> None:
         .subquery()
     )
     is_old = (gone.c.deleted_us < now_us - KEPT_US) | (gone.c.place > kept_max)
-    every = [row["id"] for row in await rows.rows(db, sa.select(gone.c.id).where(is_old))]
+    every = [row["id"] for row in await rows.fetch_all(db, sa.select(gone.c.id).where(is_old))]
     for start in range(0, len(every), AT_ONCE):
         await rows.delete(db, table, table.c.id.in_(every[start : start + AT_ONCE]))

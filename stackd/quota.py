@@ -44,7 +44,7 @@ async def is_left(db: Connection, project_id: str, more_bytes: int) -> bool:
     """Whether there is room for so much more."""
     table = stack.stack
     alive = (table.c.project_id == project_id, table.c.deleted_us == 0)
-    every = await rows.rows(db, sa.select(table.c.id, table.c.brief).where(*alive))
+    every = await rows.fetch_all(db, sa.select(table.c.id, table.c.brief).where(*alive))
     taken = sum(row["brief"].get("bytes", 0) * KEPT for row in every)
     for other in (snapshot.snapshot, change_set.change_set):
         mine = other.c.stack_id.in_(sa.select(table.c.id).where(*alive))

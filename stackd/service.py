@@ -11,7 +11,7 @@ from weakref import WeakValueDictionary
 
 from core.api.app import uuid_text
 from core.api.context import RequestContext
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import on_behalf
 from core.env import Env
@@ -33,7 +33,7 @@ class Service:
     env: Env
     database: Database
     policy: Policy
-    apps: LocalApps  # the other services, asked as a client asks them
+    apps: InProcessClient  # the other services, asked as a client asks them
     roles_of: RolesOf  # `member` for who may still change something in a project, `admin` for who administers it
     containers: Containers
     iam: Iam

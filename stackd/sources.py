@@ -16,13 +16,13 @@ import msgspec
 
 from core.errors import Refused, Unavailable
 from core.http.download import Fetcher
-from core.http.external_client import Outside
+from core.http.external_client import GuardedClient
 from core.http.ssrf import Network
 from core.sql.rows import Row
 from stackd.containers import path_of
 from stackd.fault import TemplateFault
 from stackd.service import Service
-from stackd.template.definition import Wanted, received
+from stackd.template.definition import StackDefinition, received
 from stackd.template.environment import is_template
 from stackd.template.hot import TEXT_BYTES_MAX, Definition, loaded
 from stackd.template.languages import parsed
@@ -53,7 +53,7 @@ async def text_at(service: Service, whose: Row, url: str) -> str:
 
 @cache  # it reads all certificates of the machine
 def _fetcher(allow: tuple[Network, ...]) -> Fetcher:
-    return Fetcher(Outside(allow, ()))
+    return Fetcher(GuardedClient(allow, ()))
 
 
 def _shown(url: str) -> str:
@@ -63,8 +63,8 @@ def _shown(url: str) -> str:
 
 
 async def asked_for(
-    service: Service, whose: Row, body: Row, former: Wanted | None = None
-) -> tuple[Wanted, bool]:
+    service: Service, whose: Row, body: Row, former: StackDefinition | None = None
+) -> tuple[StackDefinition, bool]:
     """What a request asks for, with all that it names; and whether anything was fetched. Raises TemplateFault, Unavailable."""
     fetched: dict[str, str] = {}
 
@@ -110,7 +110,7 @@ async def _objects(service: Service, whose: Row, container: str) -> list[str]:
     return [one["name"] for one in reply.json() or () if not one["name"].endswith("/")]
 
 
-def _missing(wanted: Wanted) -> list[str]:
+def _missing(wanted: StackDefinition) -> list[str]:
     """Addresses that stand for types, in a template and in those within it, and are not among its files. Raises TemplateFault."""
     registry = msgspec.json.encode(wanted.environment.resource_registry).decode()
     texts = (registry, msgspec.json.encode(wanted.template).decode(), *wanted.files.values())

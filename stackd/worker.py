@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from core.jobs.worker import Finish, JobHandler, LookAgain, Worker
+from core.jobs.worker import Finish, JobHandler, Reschedule, Worker
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd.db import stacks
-from stackd.engine.converge import advance
+from stackd.engine.converge import reconcile_stack_tree
 from stackd.purge import forget
 from stackd.service import Service
 
@@ -23,15 +23,15 @@ async def work_on(service: Service, work: Row) -> Finish:
         if (
             root is not None and root["status"] == stacks.IN_PROGRESS
         ):  # it has just been asked for more
-            await stacks.go_on(db, service, root, anew=True)
+            await stacks.enqueue(db, service, root, anew=True)
 
     for _ in range(LOOKS_MAX):
-        done = await advance(service, work["subject_id"])
+        done = await reconcile_stack_tree(service, work["subject_id"])
         if done is None:
             return finish
         if not done:
-            raise LookAgain(min(PAUSE_S_MAX, 0.5 + work["attempts"] / 20))
-    raise LookAgain(0)
+            raise Reschedule(min(PAUSE_S_MAX, 0.5 + work["attempts"] / 20))
+    raise Reschedule(0)
 
 
 HANDLERS = {"stack.advance": JobHandler(work_on)}

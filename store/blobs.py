@@ -22,15 +22,15 @@ from objectd import wire
 from ring.policy import Policy
 from store.batch_read import Copy, Stretch, read_stretches
 from store.cluster import Cluster, Target
-from store.device_health import Slowness
+from store.device_health import DeviceHealth
 from store.erasure import codec_of
 from store.erasure_read import CodedReader, reluctance
-from store.hedged_read import Hunt, hedge_of
+from store.hedged_read import HedgedRead, hedge_of
 from store.layout import Layout, layout_of
 from store.local_read import NearPiece, NearPieces
 from store.quorum import BlobWrite, Send
 from store.record import Extent
-from store.shared_memory import Loan
+from store.shared_memory import SharedBuffer
 from store.touch import touch
 
 SLOW_S = 1.0  # a write that takes longer is also sent to a hand-off
@@ -57,7 +57,7 @@ class Blobs:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self._env: Env = cluster.env
-        self._slowness = Slowness()
+        self._slowness = DeviceHealth()
         self._hedge_s = hedge_of(cluster)
         self._coded = CodedReader(cluster, self._slowness)
         self._near = NearPieces(cluster)
@@ -127,7 +127,7 @@ class Blobs:
         Raises Corrupt and Unavailable as `read`, Full, and Unavailable when the device does not take it.
         """
         head = wire.encode(wire.GetBlob(extent.blob, piece, 0, 1 << 40))
-        frame = await Hunt(iter(sources), head, self._slowness, self._hedge_s).run()
+        frame = await HedgedRead(iter(sources), head, self._slowness, self._hedge_s).run()
         answer = wire.decode_blob_bytes(frame.head)
         self._cluster.heard(answer.stamp)  # a copy must not look older than its source
         put = wire.PutBlob(
@@ -276,7 +276,7 @@ class Blobs:
         if near is not None:
             return near
         head = wire.encode(wire.GetBlob(blob, layout.pieces[0], start, length))
-        frame = await Hunt(
+        frame = await HedgedRead(
             self._candidates(policy, blob, layout), head, self._slowness, self._hedge_s
         ).run()
         answer = wire.decode_blob_bytes(frame.head)
@@ -317,8 +317,8 @@ class _WriteShell:
         self,
         writing: BlobWrite[Target],
         pieces: list[tuple[bytes, bytes]],
-        loan: Loan | None,
-        slowness: Slowness,
+        loan: SharedBuffer | None,
+        slowness: DeviceHealth,
     ) -> None:
         self._writing = writing
         self._pieces = pieces

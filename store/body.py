@@ -20,7 +20,7 @@ from core.limits import INLINE_BYTES_MAX, STRIPE_BYTES
 from objectd.wire import BLOB_ID_BYTES, NOTHING_NEW
 from ring.policy import Policy
 from store.blobs import Blobs, Written
-from store.capacity import LOOK_S, Room
+from store.capacity import LOOK_S, Capacity
 from store.record import Extent, stripe_id
 
 log = logging.getLogger("ringstack.store")
@@ -50,7 +50,7 @@ class BodyWriter:
     """
 
     def __init__(
-        self, env: Env, blobs: Blobs, policy: Policy, owner: bytes, room: Room | None = None
+        self, env: Env, blobs: Blobs, policy: Policy, owner: bytes, room: Capacity | None = None
     ) -> None:
         self._room = room
         self._refresher: asyncio.Task[None] | None = None
@@ -91,7 +91,7 @@ class BodyWriter:
             if self._refresher is not None:
                 self._refresher.cancel()
 
-    async def _refresh_stamps(self, room: Room) -> None:
+    async def _refresh_stamps(self, room: Capacity) -> None:
         """Touch the stored stripes regularly while space is low. No record references them yet."""
         while True:
             await asyncio.sleep(LOOK_S)

@@ -17,7 +17,7 @@ HURRIED_S = 20.0  # that removed blobs wait when there is no room: all have look
 assert HURRIED_S >= 2 * (LOOK_S + ANSWER_S)
 
 
-class Room:
+class Capacity:
     """What one process knows of the room there is."""
 
     def __init__(self, cluster: Cluster) -> None:

@@ -22,7 +22,7 @@ from store import envelope, names, object_lock, version_order, versions
 from store.batch_read import Stretch
 from store.blobs import Blobs
 from store.body import BodyWriter, StoredBody, read_extents, slice_extents
-from store.capacity import HURRIED_S, Room
+from store.capacity import HURRIED_S, Capacity
 from store.cluster import Cluster
 from store.concurrent import each
 from store.containers import Containers, Handle, policy_named
@@ -72,12 +72,12 @@ from store.record import (
     ContainerRecord,
     Draft,
     Extent,
-    Found,
     ListQuery,
     ObjectName,
     ObjectPage,
     ObjectRecord,
     ObjectRow,
+    StoredObject,
     VersionPage,
     VersionRow,
     VersionSummary,
@@ -111,7 +111,7 @@ class ClusterStore:
         self._ranges = Ranges(cluster, self.registers)
         self._containers = Containers(cluster, self.registers, self._ranges, broken=broken)
         self.blobs = Blobs(cluster)
-        self._room = room = Room(cluster) if reap_delay_s > HURRIED_S else None
+        self._room = room = Capacity(cluster) if reap_delay_s > HURRIED_S else None
         self.readers = Readers(
             cluster.env, self.blobs, self.registers, self._ranges, reap_delay_s, room
         )
@@ -206,11 +206,13 @@ class ClusterStore:
 
     # -- objects -------------------------------------------------------------------------------
 
-    async def get_object(self, where: ObjectName, *, version_id: bytes | None = None) -> Found:
+    async def get_object(
+        self, where: ObjectName, *, version_id: bytes | None = None
+    ) -> StoredObject:
         """See the port."""
         names.check_names(where.account, where.container, where.name)
 
-        async def use(handle: Handle) -> Found:
+        async def use(handle: Handle) -> StoredObject:
             stored = await self.registers.read(_register(handle, where))
             if version_id is None:
                 return self._found(where, stored)
@@ -229,22 +231,22 @@ class ClusterStore:
                 continue
             return found._replace(record=versions.whole(found.record, rest.record))
 
-    def _found(self, where: ObjectName, stored: Stored) -> Found:
+    def _found(self, where: ObjectName, stored: Stored) -> StoredObject:
         record = stored_record(stored)
         if record is None or is_over(record, self._env.wall_us()):
             if record is not None and record.is_marker:
                 raise Deleted(where, record)
             raise _no_object(where)
-        return Found(where, record, stored.inline, stored.ballot)
+        return StoredObject(where, record, stored.inline, stored.ballot)
 
     def _found_version(
         self, where: ObjectName, stored: Stored, version_id: bytes, versioning: str
-    ) -> Found:
+    ) -> StoredObject:
         newest = stored_record(stored)
         for one in living(newest, self._env.wall_us(), versioning):
             if one.version_id == version_id:
                 is_newest = newest is not None and newest.version_id == version_id
-                return Found(where, one, stored.inline if is_newest else b"", stored.ballot)
+                return StoredObject(where, one, stored.inline if is_newest else b"", stored.ballot)
         raise no_version()
 
     async def list_versions(
@@ -304,7 +306,9 @@ class ClusterStore:
             for version in listed
         ]
 
-    def read(self, found: Found, start: int = 0, length: int | None = None) -> AsyncIterator[bytes]:
+    def read(
+        self, found: StoredObject, start: int = 0, length: int | None = None
+    ) -> AsyncIterator[bytes]:
         """See the port."""
         size, manifest = found.record.body_size, found.record.manifest
         length = size - start if length is None else min(length, size - start)
@@ -315,12 +319,14 @@ class ClusterStore:
         )  # transports take any buffer
         return self.readers.stream(manifest, pieces)
 
-    def near(self, found: Found) -> Near | None:
+    def near(self, found: StoredObject) -> Near | None:
         """See the port."""
         manifest = found.record.manifest
         return self.blobs.near(manifest[0]) if len(manifest) == 1 else None
 
-    async def read_stretches(self, wanted: Sequence[tuple[Found, int, int]]) -> list[Buffer | None]:
+    async def read_stretches(
+        self, wanted: Sequence[tuple[StoredObject, int, int]]
+    ) -> list[Buffer | None]:
         """See the port."""
         single = {
             number: Stretch(found.record.manifest[0], start, length)
@@ -340,7 +346,7 @@ class ClusterStore:
         check: Check | None = None,
         hashed: bool = True,
         policy: str = "",
-    ) -> Found:
+    ) -> StoredObject:
         """See the port."""
         names.check_names(where.account, where.container, where.name)
         if check is not None:
@@ -378,7 +384,7 @@ class ClusterStore:
         check: Check | None = None,
         series: str = "",
         stored: Callable[[], None] | None = None,
-    ) -> Coroutine[Any, Any, Found]:
+    ) -> Coroutine[Any, Any, StoredObject]:
         """See the port."""
         if series and draft.etag is not None and len(body) <= INLINE_BYTES_MAX:
             decision = Decision(self._env, draft, StoredBody((), body, len(body), ""), check)
@@ -389,7 +395,7 @@ class ClusterStore:
 
     def _send_next(
         self, where: ObjectName, decision: Decision, series: str, stored: Callable[[], None] | None
-    ) -> Coroutine[Any, Any, Found] | None:
+    ) -> Coroutine[Any, Any, StoredObject] | None:
         """Begin to add the next small object of a series, if nothing has to be waited for before."""
         handle = self._containers.known(where.account, where.container)
         if handle is None or _versioning(handle, where):
@@ -399,14 +405,14 @@ class ClusterStore:
         if sent is None:
             return None
 
-        async def settle() -> Found:
+        async def settle() -> StoredObject:
             return self._committed(where, decision, await self.registers.settle(sent))
 
         return settle()
 
     async def _put_bytes(
         self, where: ObjectName, body: bytes, draft: Draft, check: Check | None, series: str
-    ) -> Found:
+    ) -> StoredObject:
         names.check_names(where.account, where.container, where.name)
         if draft.etag is None:
             raise Refused("EtagRequired", "a body stored at once needs an ETag")
@@ -435,16 +441,16 @@ class ClusterStore:
 
     async def _commit(
         self, where: ObjectName, decision: Decision, *, series: str = "", request_id: bytes = b""
-    ) -> Found:
+    ) -> StoredObject:
         """One register mutation: the record becomes what `where` names."""
         outcome = await self._succeed(where, decision, series=series, request_id=request_id)
         if request_id and outcome.new is None:
             raise Conflict("AlreadyDone", "this request took effect before")
         return self._committed(where, decision, outcome)
 
-    def _committed(self, where: ObjectName, decision: Decision, outcome: Mutated) -> Found:
+    def _committed(self, where: ObjectName, decision: Decision, outcome: Mutated) -> StoredObject:
         self.reaper.replaced(outcome, decision.made)
-        return Found(where, decision.made, decision.body.inline, outcome.ballot)
+        return StoredObject(where, decision.made, decision.body.inline, outcome.ballot)
 
     async def _succeed(
         self,
@@ -582,7 +588,7 @@ class ClusterStore:
         version_id: bytes | None = None,
         bypass_lock: bool = False,
         unless_locked: bool = False,
-    ) -> Found:
+    ) -> StoredObject:
         """See the port."""
         names.check_names(where.account, where.container, where.name)
         container = await self.container_attributes(where.account, where.container)
@@ -658,7 +664,7 @@ class ClusterStore:
                     missed = _missed(aside.name, missed)
                 continue
             record, inline = result[-1]
-            return Found(where, record, inline, outcome.ballot)
+            return StoredObject(where, record, inline, outcome.ballot)
 
     async def move_object(
         self,
@@ -695,7 +701,7 @@ class ClusterStore:
                 self.reaper.retire(version)
 
     async def _written(
-        self, found: Found, where: ObjectName, policy: str
+        self, found: StoredObject, where: ObjectName, policy: str
     ) -> tuple[BodyWriter, StoredBody | None]:
         """A stored body, written anew for `where`; None when it is in its record, or in that policy already."""
         handle = await self._containers.cached(where.account, where.container)
@@ -799,13 +805,13 @@ class ClusterStore:
 
     async def copy_object(
         self,
-        source: Found,
+        source: StoredObject,
         where: ObjectName,
         draft: Draft,
         *,
         check: Check | None = None,
         policy: str | None = None,
-    ) -> Found:
+    ) -> StoredObject:
         """See the port."""
         names.check_names(where.account, where.container, where.name)
         if policy is not None:
@@ -826,13 +832,13 @@ class ClusterStore:
 
     async def _copy_written(
         self,
-        source: Found,
+        source: StoredObject,
         where: ObjectName,
         draft: Draft,
         check: Check | None,
         writer: BodyWriter,
         body: StoredBody,
-    ) -> Found:
+    ) -> StoredObject:
         """A copy that has blobs of its own."""
         record = source.record
         itself = record if source.where == where and not record.aside else None
@@ -845,14 +851,14 @@ class ClusterStore:
             await writer.abandon()
             raise
 
-    async def _share(self, sources: Iterable[Found]) -> None:
+    async def _share(self, sources: Iterable[StoredObject]) -> None:
         """Have records say that others name their blobs, before any does: so the end of none takes them along.
 
         This is the only way to a second name. Raises PreconditionFailed("SourceChanged") when an object is no longer what was
         found: its blobs may be on their way out, so they must not be named again.
         """
 
-        async def share(found: Found) -> None:
+        async def share(found: StoredObject) -> None:
             def decide(current: Stored) -> NewRecord | None:
                 whole, now = _named_alike(current, found.record)
                 if now is None:
@@ -874,14 +880,14 @@ class ClusterStore:
     async def compose_object(
         self,
         where: ObjectName,
-        pieces: Sequence[tuple[Found, int, int]],
+        pieces: Sequence[tuple[StoredObject, int, int]],
         draft: Draft,
         *,
         check: Check | None = None,
         adopt: bool = False,
         request_id: bytes = b"",
         policy: str = "",
-    ) -> Found:
+    ) -> StoredObject:
         """See the port."""
         names.check_names(where.account, where.container, where.name)
         if "request-repeated" in self._broken:
@@ -915,7 +921,7 @@ class ClusterStore:
         outcome = await self._mutate(where, same, needs_inline=True, request_id=request_id)
         return outcome.new is not None
 
-    async def own_blobs(self, found: Found) -> None:
+    async def own_blobs(self, found: StoredObject) -> None:
         """See the port."""
 
         def decide(current: Stored) -> NewRecord | None:
@@ -928,7 +934,7 @@ class ClusterStore:
             await self._mutate(found.where, decide)
 
     async def _compose_small(
-        self, pieces: Sequence[tuple[Found, int, int]], draft: Draft, check: Check | None
+        self, pieces: Sequence[tuple[StoredObject, int, int]], draft: Draft, check: Check | None
     ) -> Decision:
         parts = [
             bytes(piece)
@@ -940,7 +946,7 @@ class ClusterStore:
         return Decision(self._env, draft, stored, check)
 
     async def _manifest_of(
-        self, where: ObjectName, pieces: Sequence[tuple[Found, int, int]], policy: str
+        self, where: ObjectName, pieces: Sequence[tuple[StoredObject, int, int]], policy: str
     ) -> tuple[list[Extent], int]:
         """Extents of all pieces; inline bytes between them become blobs of their own, with this stamp."""
         handle = await self._containers.cached(where.account, where.container)

@@ -26,11 +26,11 @@ from store.record import (
     ContainerPage,
     ContainerRecord,
     Draft,
-    Found,
     ListQuery,
     ObjectName,
     ObjectPage,
     ObjectRecord,
+    StoredObject,
     VersionPage,
 )
 
@@ -158,25 +158,31 @@ class Store(Protocol):
 
     # -- objects -------------------------------------------------------------------------------
 
-    async def get_object(self, where: ObjectName, *, version_id: bytes | None = None) -> Found:
+    async def get_object(
+        self, where: ObjectName, *, version_id: bytes | None = None
+    ) -> StoredObject:
         """The current record, or that of a version (b"": the null one), which may be a marker.
 
         Raises NotFound("NoSuchContainer" | "NoSuchObject" | "NoSuchVersion"); `Deleted` where a marker says so.
         """
         ...
 
-    def read(self, found: Found, start: int = 0, length: int | None = None) -> AsyncIterator[bytes]:
+    def read(
+        self, found: StoredObject, start: int = 0, length: int | None = None
+    ) -> AsyncIterator[bytes]:
         """Stored body bytes [start, start+length), verified, as a stream of pieces.
 
         For a large-object manifest this is the manifest itself (`body_size` bytes).
         """
         ...
 
-    def near(self, found: Found) -> Near | None:
+    def near(self, found: StoredObject) -> Near | None:
         """The stored body, if it is known to be in the memory of this machine."""
         ...
 
-    async def read_stretches(self, wanted: Sequence[tuple[Found, int, int]]) -> list[Buffer | None]:
+    async def read_stretches(
+        self, wanted: Sequence[tuple[StoredObject, int, int]]
+    ) -> list[Buffer | None]:
         """(start, length) of stored bodies, a little of many at once; None for what `read` must give."""
         ...
 
@@ -189,7 +195,7 @@ class Store(Protocol):
         check: Check | None = None,
         hashed: bool = True,
         policy: str = "",
-    ) -> Found:
+    ) -> StoredObject:
         """Store a body. `finish` sees its digest once it is complete and gives the record's fields.
 
         Not `hashed`: the digest need not have an MD5, and `finish` gives an entity tag. `policy`: the storage policy that it lies in,
@@ -206,7 +212,7 @@ class Store(Protocol):
         check: Check | None = None,
         series: str = "",
         stored: Callable[[], None] | None = None,
-    ) -> Coroutine[Any, Any, Found]:
+    ) -> Coroutine[Any, Any, StoredObject]:
         """Store a body that is in memory, at once: `check` is decided at the commit only, and `draft.etag` is required.
 
         `series`: the caller adds new names that begin with this, in order, and this is the next. It saves a round each,
@@ -216,13 +222,13 @@ class Store(Protocol):
 
     async def copy_object(
         self,
-        source: Found,
+        source: StoredObject,
         where: ObjectName,
         draft: Draft,
         *,
         check: Check | None = None,
         policy: str | None = None,
-    ) -> Found:
+    ) -> StoredObject:
         """Make `where` name the source's bytes; copies no data. `draft.etag` defaults to the source's.
 
         `policy`: as for `put_object`; a body that lies in another one is written anew. None: it stays where it is.
@@ -235,14 +241,14 @@ class Store(Protocol):
     async def compose_object(
         self,
         where: ObjectName,
-        pieces: Sequence[tuple[Found, int, int]],
+        pieces: Sequence[tuple[StoredObject, int, int]],
         draft: Draft,
         *,
         check: Check | None = None,
         adopt: bool = False,
         request_id: bytes = b"",
         policy: str = "",
-    ) -> Found:
+    ) -> StoredObject:
         """Make an object of byte ranges (found, start, length) of others, in order, copying no blobs.
 
         `policy`: as for `put_object`, of what has to be written nevertheless, since it lay in records.
@@ -261,7 +267,7 @@ class Store(Protocol):
         """See that a request never takes effect; False: it did. Raises UnknownOutcome("Forgotten")."""
         ...
 
-    async def own_blobs(self, found: Found) -> None:
+    async def own_blobs(self, found: StoredObject) -> None:
         """All that an object was composed of with `adopt` is deleted: from now on its blobs go with it."""
         ...
 
@@ -274,7 +280,7 @@ class Store(Protocol):
         version_id: bytes | None = None,
         bypass_lock: bool = False,
         unless_locked: bool = False,
-    ) -> Found:
+    ) -> StoredObject:
         """Change the metadata of an existing object or version, keeping its body. Raises NotFound, Refused("ObjectLocked").
 
         Without `touch` it stays as old as it was. With `unless_locked`, a version under retention

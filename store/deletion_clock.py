@@ -12,7 +12,7 @@ import xxhash
 
 from core.env import Env
 from core.errors import RingstackError
-from core.jump_safe_clock import LASTING_S, SECOND_US, PatientClock
+from core.jump_safe_clock import LASTING_S, SECOND_US, JumpSafeClock
 from store import names
 from store.record import ObjectRecord
 from store.registers import NewRecord, Register, Registers, Stored
@@ -29,7 +29,7 @@ class CertainTime:
     def __init__(self, env: Env, registers: Registers) -> None:
         self._env = env
         self._registers = registers
-        self._clock: PatientClock | None = None
+        self._clock: JumpSafeClock | None = None
         self._noted_us = 0
         self._least_us = (
             0  # the latest that was known for certain, less the steady clock at that moment
@@ -42,7 +42,7 @@ class CertainTime:
             self._noted_us = _noted_us(await self._registers.read(NOTE))
             self._least_us = self._noted_us - int(steady_s * SECOND_US)
             is_near = not self._noted_us or wall_us - self._noted_us < LASTING_S * SECOND_US
-            self._clock = PatientClock(wall_us if is_near else self._noted_us, steady_s)
+            self._clock = JumpSafeClock(wall_us if is_near else self._noted_us, steady_s)
         now_us = self._clock.read_us(wall_us, steady_s)
         self._least_us = max(self._least_us, now_us - int(steady_s * SECOND_US))
         if now_us - self._noted_us >= NOTE_EVERY_US:

@@ -10,7 +10,7 @@ SLOW_FOR_S = 3.0
 FULL_FOR_S = 5.0
 
 
-class Slowness:
+class DeviceHealth:
     """Devices by the time until which they count as slow. Times are the loop's seconds."""
 
     def __init__(self) -> None:

@@ -14,15 +14,15 @@ from core.errors import Corrupt, Unavailable
 from objectd import wire
 from ring.policy import Policy
 from store.cluster import Cluster, Target
-from store.device_health import Slowness
+from store.device_health import DeviceHealth
 from store.erasure import codec_of
-from store.hedged_read import Hunt, hedge_of, no_copy
+from store.hedged_read import HedgedRead, hedge_of, no_copy
 from store.record import Extent
 
 WHOLE_PIECE = 1 << 40  # more than any piece has
 
 
-def reluctance(slowness: Slowness, target: Target) -> tuple[bool, bool]:
+def reluctance(slowness: DeviceHealth, target: Target) -> tuple[bool, bool]:
     """Sorts whom to ask: connected first, and of those the ones that answer in time."""
     now_s = asyncio.get_running_loop().time()
     return not target.bulk.up, slowness.slow(target.device, now_s)
@@ -31,7 +31,7 @@ def reluctance(slowness: Slowness, target: Target) -> tuple[bool, bool]:
 class CodedReader:
     """Reads stripes of erasure-coded policies."""
 
-    def __init__(self, cluster: Cluster, slowness: Slowness) -> None:
+    def __init__(self, cluster: Cluster, slowness: DeviceHealth) -> None:
         self._cluster = cluster
         self._slowness = slowness
 
@@ -83,7 +83,9 @@ class CodedReader:
         self, target: Target, blob: bytes, number: int, start: int, length: int
     ) -> bytes | memoryview:
         head = wire.encode(wire.GetBlob(blob, number, start, length))
-        frame = await Hunt(iter((target,)), head, self._slowness, hedge_of(self._cluster)).run()
+        frame = await HedgedRead(
+            iter((target,)), head, self._slowness, hedge_of(self._cluster)
+        ).run()
         answer = wire.decode_blob_bytes(frame.head)
         skip = start - answer.start
         return memoryview(frame.body)[skip : skip + length]
@@ -104,7 +106,9 @@ class CodedReader:
 class _Gathering:
     """One stripe's fragments on their way."""
 
-    def __init__(self, cluster: Cluster, slowness: Slowness, policy: Policy, blob: bytes) -> None:
+    def __init__(
+        self, cluster: Cluster, slowness: DeviceHealth, policy: Policy, blob: bytes
+    ) -> None:
         self._cluster = cluster
         self._slowness = slowness
         self._hedge_s = hedge_of(cluster)
@@ -181,6 +185,6 @@ class _Gathering:
         targets: Iterator[Target] = iter((self._primaries[number],))
         if not home:
             targets = self._placement.blob_handoffs(self._blob, self._policy)
-        frame = await Hunt(targets, head, self._slowness).run()
+        frame = await HedgedRead(targets, head, self._slowness).run()
         self._cluster.heard(wire.decode_blob_bytes(frame.head).stamp)
         return bytes(frame.body)

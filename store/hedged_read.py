@@ -12,7 +12,7 @@ from core.errors import Corrupt, Unavailable
 from core.rpc.frame import Frame
 from objectd import wire
 from store.cluster import Cluster, Target
-from store.device_health import Slowness
+from store.device_health import DeviceHealth
 
 HEDGE_S = 0.15  # a read that takes longer asks another copy too
 BACKGROUND_HEDGE_S = 2.0  # of one that no client waits for: asking twice would only add to the load
@@ -24,14 +24,14 @@ def hedge_of(cluster: Cluster) -> float:
     return BACKGROUND_HEDGE_S if cluster.background else HEDGE_S
 
 
-class Hunt:
+class HedgedRead:
     """Asks copies one after another, and beside each other when slow, until one verifies."""
 
     def __init__(
         self,
         candidates: Iterator[Target],
         head: bytes,
-        slowness: Slowness,
+        slowness: DeviceHealth,
         hedge_s: float = HEDGE_S,
     ) -> None:
         self._candidates = candidates

@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Hashable
 
 
-class Turnstile:
+class KeyedLock:
     """Mutual exclusion by key; costs nothing for keys that nobody holds."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class Turn:
 
     __slots__ = ("_gate", "_key", "_timeout_s")
 
-    def __init__(self, gate: Turnstile, key: Hashable, timeout_s: float) -> None:
+    def __init__(self, gate: KeyedLock, key: Hashable, timeout_s: float) -> None:
         self._gate = gate
         self._key = key
         self._timeout_s = timeout_s

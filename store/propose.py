@@ -19,7 +19,7 @@ from objectd import wire
 from store.majority import Majority
 
 
-class Seen(NamedTuple):
+class QuorumValue(NamedTuple):
     """What a majority of replicas hold: the record of the highest ballot among their answers.
 
     `confirmed`: a majority hold exactly this record. `complete`: `body` has what was asked for. `floor`:
@@ -27,7 +27,7 @@ class Seen(NamedTuple):
     of the devices that hold the record.
     """
 
-    held: wire.Held
+    held: wire.ReplicaState
     body: bytes | memoryview
     confirmed: bool
     complete: bool
@@ -86,7 +86,7 @@ def blocked(replies: Mapping[int, Frame], count: int) -> Blocked:
 
 def judge_held(
     replies: Mapping[int, Frame], majority: Majority, wants: Mapping[int, int]
-) -> Seen | Blocked | Fenced:
+) -> QuorumValue | Blocked | Fenced:
     """Judge the answers to prepares or reads, asked for `wants` each. Raises Moved."""
     check_placed(replies)
     stale = fenced(replies)
@@ -94,7 +94,7 @@ def judge_held(
         return stale
     if not majority.granted(replies):
         return blocked(replies, majority.total)
-    best: wire.Held | None = None
+    best: wire.ReplicaState | None = None
     body: bytes | memoryview = b""
     complete = False
     same: list[int] = []
@@ -112,7 +112,7 @@ def judge_held(
             if not complete and _carries(frame, held, wants.get(position, wire.WANT_BALLOT)):
                 body, complete = frame.body, True
     assert best is not None
-    return Seen(best, body, majority.of(same), complete, floor, generation)
+    return QuorumValue(best, body, majority.of(same), complete, floor, generation)
 
 
 def older_copies(replies: Mapping[int, Frame]) -> tuple[list[int], bytes]:
@@ -129,7 +129,7 @@ def older_copies(replies: Mapping[int, Frame]) -> tuple[list[int], bytes]:
     return [position for position, floor in floors.items() if not is_reached(known, floor)], known
 
 
-def _carries(frame: Frame, held: wire.Held, want: int) -> bool:
+def _carries(frame: Frame, held: wire.ReplicaState, want: int) -> bool:
     """The answer has everything that was asked for, and its bytes verify."""
     if held.ballot == ZERO:
         return True
@@ -149,16 +149,16 @@ class ReadJudge:
         self._majority = majority
         self._wants = wants
         self._judged = 0
-        self.last: Seen | Blocked | Fenced | None = None
+        self.last: QuorumValue | Blocked | Fenced | None = None
 
     def settled(self, replies: Mapping[int, Frame]) -> bool:
         """The read may stop: a majority hold the same highest record and its body has come."""
         if not self._majority.granted(replies) or misplaced(replies):
             return False
         judged = self.judge(replies)
-        return isinstance(judged, Seen) and judged.confirmed and judged.complete
+        return isinstance(judged, QuorumValue) and judged.confirmed and judged.complete
 
-    def judge(self, replies: Mapping[int, Frame]) -> Seen | Blocked | Fenced:
+    def judge(self, replies: Mapping[int, Frame]) -> QuorumValue | Blocked | Fenced:
         """The judgement of these answers. Raises Moved."""
         if self.last is None or self._judged != len(replies):
             self.last = judge_held(replies, self._majority, self._wants)

@@ -10,7 +10,7 @@ there being one writer: whoever prepares any of the names higher is simply in th
 
 from __future__ import annotations
 
-from store.propose import Seen
+from store.propose import QuorumValue
 
 SERIES_S = 5.0  # a replica that restarted refuses the old ballot, and must not miss more than this
 AGAIN_S = 0.2  # before names that were not granted in time are asked for again
@@ -28,10 +28,10 @@ class Series:
         self.until_s = until_s
         self.stage = self.config = -1
         self.ballot = b""
-        self.seen: Seen | None = None  # None while the answers are awaited
+        self.seen: QuorumValue | None = None  # None while the answers are awaited
         self.used: set[bytes] = set()
 
-    def granted(self, ballot: bytes, seen: Seen, *, stage: int, config: int) -> None:
+    def granted(self, ballot: bytes, seen: QuorumValue, *, stage: int, config: int) -> None:
         """A majority of the replicas of this config has promised."""
         self.ballot, self.seen, self.stage, self.config = ballot, seen, stage, config
 

@@ -22,7 +22,7 @@ from core.errors import Full, RingstackError
 from core.limits import LISTING_LIMIT_MAX
 from store import envelope, names
 from store.blobs import Blobs
-from store.capacity import LOOK_S, Room
+from store.capacity import LOOK_S, Capacity
 from store.concurrent import each
 from store.ranges import Ranges
 from store.record import Extent, ListQuery, ObjectRecord, Summary
@@ -92,7 +92,7 @@ class Readers:
         registers: Registers,
         ranges: Ranges,
         delay_s: float,
-        room: Room | None = None,
+        room: Capacity | None = None,
     ) -> None:
         self._env = env
         self._blobs = blobs
@@ -136,7 +136,7 @@ class Readers:
         if long:
             self._begin(self._write, long)
 
-    async def _watch(self, room: Room) -> None:
+    async def _watch(self, room: Capacity) -> None:
         """Once there is hardly any room, write down everything that is read."""
         try:
             await asyncio.sleep(LOOK_S)

@@ -23,7 +23,7 @@ from core.env import Env
 from core.errors import RingstackError
 from store import names
 from store.blobs import Blobs
-from store.capacity import HURRIED_S, LOOK_S, Room
+from store.capacity import HURRIED_S, LOOK_S, Capacity
 from store.record import Extent, ObjectRecord, PartMark
 from store.registers import Mutated, Register, Registers
 from store.versions import dropped
@@ -60,7 +60,7 @@ class Reaper:
         registers: Registers,
         delay_s: float = DELAY_S,
         being_read: Callable[[], Awaitable[Collection[bytes]]] = _nobody,
-        room: Room | None = None,
+        room: Capacity | None = None,
     ) -> None:
         self._env = env
         self._blobs = blobs

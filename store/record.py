@@ -236,7 +236,7 @@ class AccountInfo(NamedTuple):
     bytes_used: int
 
 
-class Found(NamedTuple):
+class StoredObject(NamedTuple):
     """An object as read: its record, its inline body (empty when in blobs) and its version (ballot)."""
 
     where: ObjectName

@@ -24,8 +24,8 @@ from store import envelope as envelopes
 from store import propose
 from store.cluster import Cluster, Replicas
 from store.envelope import NIL, Envelope
-from store.keyed_lock import Turnstile
-from store.propose import Blocked, Fenced, Seen
+from store.keyed_lock import KeyedLock
+from store.propose import Blocked, Fenced, QuorumValue
 from store.range_prepare import AGAIN_S, SERIES_S, Series, after
 from store.round import HEDGE_S, Replies, Round, preferred
 
@@ -125,7 +125,7 @@ class Registers:
 
     def __init__(self, cluster: Cluster, *, broken: frozenset[str] = frozenset()) -> None:
         self._cluster = cluster
-        self._turnstile = Turnstile()
+        self._turnstile = KeyedLock()
         self._series: dict[bytes, Series] = {}  # by range
         self._turn = 0
         self._broken = broken
@@ -145,7 +145,7 @@ class Registers:
                 seen = await self._read_round(register, inline=inline)
             except Moved as moved:
                 seen = await self._follow(moved)
-            if isinstance(seen, Seen):
+            if isinstance(seen, QuorumValue):
                 if (seen.confirmed or "no-write-back" in self._broken) and seen.complete:
                     return stored_of(seen, envelope_of(seen))
                 return (await self.mutate(register, _keep, needs_inline=inline)).before
@@ -168,7 +168,7 @@ class Registers:
         await self._cluster.learn(moved.epoch)
         return Blocked(ZERO, 0, full=False)
 
-    async def _read_round(self, register: Register, *, inline: bool) -> Seen | Blocked:
+    async def _read_round(self, register: Register, *, inline: bool) -> QuorumValue | Blocked:
         range_id, name, stage = register
         targets, majority, config = self._cluster.index_replicas(range_id)
         self._turn += 1
@@ -196,7 +196,7 @@ class Registers:
         judged = judge.judge(replies)
         if isinstance(judged, Fenced):
             raise Stale(judged.stage)
-        if isinstance(judged, Seen):
+        if isinstance(judged, QuorumValue):
             self._cluster.heard(judged.generation)
         return judged
 
@@ -394,7 +394,7 @@ class Registers:
             targets, wire.PREPARE_SERIES, lambda _: head, enough=majority.granted
         ).run(timeout_s=HEDGE_S)
         judged = propose.judge_held(replies, majority, {})
-        if isinstance(judged, Seen):
+        if isinstance(judged, QuorumValue):
             self._cluster.heard(judged.generation)
             series.granted(ballot, judged, stage=stage, config=config)
         else:
@@ -416,7 +416,7 @@ class Registers:
         replicas: Replicas,
         register: Register,
         ballot: bytes,
-        seen: Seen,
+        seen: QuorumValue,
         attempt: _Attempt,
         refusal: Refused | None,
     ) -> Mutated | Blocked:
@@ -451,7 +451,7 @@ class Registers:
 
     async def _prepare(
         self, replicas: Replicas, register: Register, ballot: bytes, attempt: _Attempt
-    ) -> Seen | Blocked:
+    ) -> QuorumValue | Blocked:
         targets, majority, _ = replicas
         generation = self._cluster.generation
         head = wire.encode(
@@ -466,7 +466,7 @@ class Registers:
         judged = propose.judge_held(replies, majority, wants)
         if isinstance(judged, Fenced):
             raise _fenced_at(judged, attempt)
-        if isinstance(judged, Seen):
+        if isinstance(judged, QuorumValue):
             self._cluster.heard(judged.generation)
             if judged.floor and self._has_older_copies(replicas, register, replies):
                 return Blocked(ZERO, 0, full=False)
@@ -643,14 +643,14 @@ def _give_up(outcome: Blocked, attempt: _Attempt, waited_s: float, *, lost: bool
         raise Unavailable("NoMajority", "no majority of the index replicas answers")
 
 
-def envelope_of(seen: Seen) -> Envelope:
+def envelope_of(seen: QuorumValue) -> Envelope:
     """Lineage and record of what was seen."""
     start = seen.held.summary_bytes
     envelope = envelopes.unseal(seen.body[start : start + seen.held.meta_bytes])
     return envelopes.raised(envelope, seen.floor) if seen.floor else envelope
 
 
-def stored_of(seen: Seen, envelope: Envelope) -> Stored:
+def stored_of(seen: QuorumValue, envelope: Envelope) -> Stored:
     """Record of what was seen."""
     held = seen.held
     if held.ballot == ZERO:

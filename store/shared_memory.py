@@ -22,7 +22,7 @@ LOANS_MAX = 16  # stripes at a time; others go through sockets, which make a wri
 IDLE_S = 5.0
 
 
-class Loan:
+class SharedBuffer:
     """One stripe in shared memory, until `end`."""
 
     def __init__(self, loans: Loans, memory: SharedMemory, put: wire.PutBlob) -> None:
@@ -69,7 +69,7 @@ class Loans:
         """Whoever is at the other end can read it, as far as we know."""
         return link.near and link.up and link.address not in self.blind
 
-    def lend(self, put: wire.PutBlob, stripe: bytes, links: Iterable[Link]) -> Loan | None:
+    def lend(self, put: wire.PutBlob, stripe: bytes, links: Iterable[Link]) -> SharedBuffer | None:
         """A stripe whose replicas all get `put`; None when it is small, nobody at these links can read it, or there is no memory."""
         if len(stripe) < LENT_BYTES_MIN or self._lent >= LOANS_MAX:
             return None
@@ -81,7 +81,7 @@ class Loans:
         memory.put(stripe)
         self._lent += 1
         self._wanted = True
-        return Loan(self, memory, put)
+        return SharedBuffer(self, memory, put)
 
     def take_back(self, memory: SharedMemory, *, unused: bool) -> None:
         """Memory of a loan that has ended."""

@@ -26,7 +26,7 @@ BASE, DELTA = b"RSVB", b"RSVD"
 LEAF_ROW = np.dtype([("leaf", "<u4"), ("part", "<u4"), ("start", "<u8"), ("length", "<u4")])
 
 
-class Place(NamedTuple):
+class LeafAddress(NamedTuple):
     """Where a leaf is stored."""
 
     part: Part
@@ -45,7 +45,7 @@ class Root(msgspec.Struct, array_like=True, frozen=True):
     leaves: bytes  # rows of LEAF_ROW
     ledger: bytes
 
-    def places(self) -> dict[int, Place]:
+    def places(self) -> dict[int, LeafAddress]:
         """Where every leaf is. Raises Corrupt."""
         if len(self.leaves) % LEAF_ROW.itemsize:
             raise _bad("has half a row")
@@ -54,11 +54,11 @@ class Root(msgspec.Struct, array_like=True, frozen=True):
         for leaf, part, start, length in rows.tolist():
             if part >= len(self.parts):
                 raise _bad("names a part that it does not have")
-            found[leaf] = Place(self.parts[part], start, length)
+            found[leaf] = LeafAddress(self.parts[part], start, length)
         return found
 
 
-def pack_places(places: Mapping[int, Place]) -> tuple[tuple[Part, ...], bytes]:
+def pack_places(places: Mapping[int, LeafAddress]) -> tuple[tuple[Part, ...], bytes]:
     """Parts, and rows that refer to them by number."""
     numbers: dict[Part, int] = {}
     rows = [

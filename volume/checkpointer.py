@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from volume.checkpoint import Place, Root, encode_delta, encode_root, pack_places
-from volume.context import Site
+from volume.checkpoint import LeafAddress, Root, encode_delta, encode_root, pack_places
+from volume.context import VolumeContext
 from volume.entry import Entry, encode_footer
 from volume.log_state import Progress
 from volume.recovery import Recovered
@@ -20,7 +20,7 @@ class Checkpointer:
     """Of one attachment, or of a volume that is being made over."""
 
     def __init__(
-        self, site: Site, volume: str, recovered: Recovered, checkpoint: Checkpoint
+        self, site: VolumeContext, volume: str, recovered: Recovered, checkpoint: Checkpoint
     ) -> None:
         self._site = site
         self._volume = volume
@@ -72,7 +72,7 @@ class Checkpointer:
         places, raws, at = dict(self._leaves), [], 0
         for number in sorted(extents.dirty):
             raw = extents.leaves[number].encode()
-            places[number] = Place(part, at, len(raw))
+            places[number] = LeafAddress(part, at, len(raw))
             raws.append(raw)
             at += len(raw)
         named, rows = pack_places(places)

@@ -12,7 +12,7 @@ from volume.state_store import States
 from volume.tuning import Tuning
 
 
-class Site(NamedTuple):
+class VolumeContext(NamedTuple):
     """Objects and how to read them, states, keys, clock and chance, limits."""
 
     env: Env
@@ -23,6 +23,6 @@ class Site(NamedTuple):
     tuning: Tuning
 
 
-def site_of(env: Env, objects: Objects, keys: KeyStore, tuning: Tuning) -> Site:
+def site_of(env: Env, objects: Objects, keys: KeyStore, tuning: Tuning) -> VolumeContext:
     """Put together."""
-    return Site(env, objects, Recovery(objects, tuning), States(objects), keys, tuning)
+    return VolumeContext(env, objects, Recovery(objects, tuning), States(objects), keys, tuning)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 import numpy as np
 
 from volume.block_address import Places, Run, holds_data, runs_of
-from volume.context import Site
+from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Extent
 from volume.entry import Entry
 from volume.extent_map import ExtentMap
@@ -19,7 +19,7 @@ ENTRIES_KEPT = 256
 
 
 async def differences(
-    site: Site, older: Recovered | None, newer: Recovered, size: int
+    site: VolumeContext, older: Recovered | None, newer: Recovered, size: int
 ) -> AsyncIterator[Extent]:
     """Runs of the newer one that are not the same entry's in the older one, in order.
 
@@ -44,7 +44,7 @@ async def differences(
 
 
 class _Comparison:
-    def __init__(self, site: Site, older: Recovered | None, newer: Recovered) -> None:
+    def __init__(self, site: VolumeContext, older: Recovered | None, newer: Recovered) -> None:
         self._site = site
         self._older = older
         self._newer = newer

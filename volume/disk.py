@@ -9,11 +9,11 @@ from core.errors import Conflict, Corrupt, NotFound, Refused
 from volume.block_address import NEVER
 from volume.branch import Row
 from volume.cipher import BlockCipher
-from volume.context import Site
+from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Extent, Fenced, Journal, Taken, Told
 from volume.entry import Entry
 from volume.log import Log
-from volume.maintenance import Upkeep
+from volume.maintenance import Maintenance
 from volume.naming import check_range, check_size
 from volume.read_view import Window
 from volume.reader import Reader
@@ -31,7 +31,7 @@ def blocks_of(offset: int, length: int) -> tuple[int, int]:
     return first, -(-(offset + length) // BLOCK_BYTES) - first
 
 
-def window_of(site: Site, recovered: Recovered, cipher: BlockCipher | None) -> Window:
+def window_of(site: VolumeContext, recovered: Recovered, cipher: BlockCipher | None) -> Window:
     """The reading side of what was recovered."""
     tuning = site.tuning
     reader = Reader(site.objects, cache_bytes=tuning.cache_bytes, pieces_max=tuning.pieces_max)
@@ -47,7 +47,7 @@ def window_of(site: Site, recovered: Recovered, cipher: BlockCipher | None) -> W
 class Differences:
     """What changed after a position, by the entries that clients wrote."""
 
-    def __init__(self, site: Site, window: Window, state: State) -> None:
+    def __init__(self, site: VolumeContext, window: Window, state: State) -> None:
         self._site = site
         self._window = window
         self._reverts = state.reverts
@@ -120,7 +120,7 @@ class ViewDisk:
 
     def __init__(
         self,
-        site: Site,
+        site: VolumeContext,
         window: Window,
         state: State,
         size: int,
@@ -218,7 +218,7 @@ class LogDisk:
 
     def __init__(
         self,
-        site: Site,
+        site: VolumeContext,
         row: Row,
         state: State,
         recovered: Recovered,
@@ -227,10 +227,12 @@ class LogDisk:
         self._site = site
         self.volume_id = row.volume
         self._row = row
-        self.upkeep: Upkeep
+        self.upkeep: Maintenance
         self._window = window_of(site, recovered, cipher)
         self._writer = Writer(site, row, self._window, size=state.size, noted=self._noted)
-        self.upkeep = Upkeep(site, row, recovered, state, self._writer.log, self._window.reader)
+        self.upkeep = Maintenance(
+            site, row, recovered, state, self._writer.log, self._window.reader
+        )
         self._differences = Differences(site, self._window, state)
         self._confirmed_s = asyncio.get_running_loop().time()
         self._confirming: asyncio.Task[None] | None = None

@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import NamedTuple
 
 from core.errors import Conflict, UnknownOutcome
-from volume.context import Site
+from volume.context import VolumeContext
 from volume.log_tail import LogEnd, find_end
 from volume.state import SNAPSHOT, Pin, State, changed, with_pin, without_pin
 
@@ -32,7 +32,7 @@ class _Seen(NamedTuple):
     end: LogEnd
 
 
-async def cut(site: Site, members: Sequence[Member], load: Load) -> list[Pin]:
+async def cut(site: VolumeContext, members: Sequence[Member], load: Load) -> list[Pin]:
     """The pins, in order. Raises UnknownOutcome when writers leave no such instant: hold them."""
     for _ in range(TRIES):
         pins = [(await load(one.volume)).pin(SNAPSHOT, one.snapshot) for one in members]
@@ -52,18 +52,18 @@ async def cut(site: Site, members: Sequence[Member], load: Load) -> list[Pin]:
     raise UnknownOutcome("Contended", "the volumes of the group keep being written")
 
 
-async def _see(site: Site, member: Member, load: Load) -> _Seen:
+async def _see(site: VolumeContext, member: Member, load: Load) -> _Seen:
     state = await load(member.volume)
     return _Seen(state, await find_end(site, state))
 
 
-async def _drop(site: Site, member: Member) -> None:
+async def _drop(site: VolumeContext, member: Member) -> None:
     await site.states.change(
         member.volume, lambda state: without_pin(state, SNAPSHOT, member.snapshot)
     )
 
 
-async def _pin(site: Site, member: Member, seen: _Seen) -> Pin:
+async def _pin(site: VolumeContext, member: Member, seen: _Seen) -> Pin:
     """Keep exactly the end that was seen. Raises Conflict("Passed") when that is not certain any more."""
     old, end = seen
     now_us = site.env.wall_us()

@@ -22,7 +22,7 @@ from core.errors import (
     PreconditionFailed,
     RingstackError,
     Unavailable,
-    anew,
+    copy_error,
 )
 from core.limits import INLINE_BYTES_MAX
 from volume.branch import Row, entry_name
@@ -38,7 +38,7 @@ RETRY_MAX_S = 2.0
 MOMENT_S = 0.01
 
 
-class Cargo(Protocol):
+class Payload(Protocol):
     """What wants to become an entry."""
 
     def load(self, branch: str, sequence: int) -> tuple[Entry, bytes]:
@@ -49,7 +49,7 @@ class Cargo(Protocol):
 class Ticket:
     """A place in the queue. `number` is that of its entry, once it is committed."""
 
-    def __init__(self, cargo: Cargo) -> None:
+    def __init__(self, cargo: Payload) -> None:
         self.cargo = cargo
         self.entry: Entry | None = None
         self.body = b""  # the whole object, until it is stored; of a small one also after that
@@ -84,7 +84,7 @@ def _wake(waiting: list[asyncio.Future[None]], error: RingstackError | None = No
         if error is None:
             future.set_result(None)
         else:
-            future.set_exception(anew(error))
+            future.set_exception(copy_error(error))
     waiting.clear()
 
 
@@ -136,7 +136,7 @@ class Log:
         """An entry given now would go at once."""
         return not self._queue and len(self._flying) < self._window and not self.paused
 
-    def send(self, cargo: Cargo) -> Ticket:
+    def send(self, cargo: Payload) -> Ticket:
         """Queue what shall be the next entry. Raises Fenced."""
         self.check()
         ticket = Ticket(cargo)
@@ -147,7 +147,7 @@ class Log:
     def check(self) -> None:
         """Raises what ended this log."""
         if self.failure is not None:
-            raise anew(self.failure)
+            raise copy_error(self.failure)
 
     def pump(self) -> None:
         """Send what the window allows."""
@@ -204,7 +204,7 @@ class Log:
     def why_late(self) -> RingstackError:
         """What keeps an entry from being stored."""
         if self.trouble is not None:
-            return anew(self.trouble)
+            return copy_error(self.trouble)
         return Unavailable("NotDurable", "the log does not advance")
 
     def _send(self, ticket: Ticket) -> None:

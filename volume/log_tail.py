@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from core.errors import Corrupt, NotFound
 from volume.branch import BranchTable, Row, entry_name
-from volume.context import Site
+from volume.context import VolumeContext
 from volume.entry import END
 from volume.recovery import NO_CONTAINER
 from volume.state import State
@@ -24,7 +24,7 @@ class LogEnd(NamedTuple):
     table: BranchTable
 
 
-async def find_end(site: Site, state: State) -> LogEnd:
+async def find_end(site: VolumeContext, state: State) -> LogEnd:
     """The end of a volume's log. It is true if the state has not changed meanwhile.
 
     Raises NotFound without a volume.
@@ -47,7 +47,7 @@ async def find_end(site: Site, state: State) -> LogEnd:
                 break
 
 
-async def _near_end(site: Site, row: Row, low: int) -> int:
+async def _near_end(site: VolumeContext, row: Row, low: int) -> int:
     """An entry that is committed, at most a few windows before the end."""
     window = site.tuning.window
     step = 2 * window
@@ -64,7 +64,7 @@ async def _near_end(site: Site, row: Row, low: int) -> int:
     return low
 
 
-async def _there(site: Site, row: Row, sequence: int) -> bool:
+async def _there(site: VolumeContext, row: Row, sequence: int) -> bool:
     try:
         await site.objects.find(row.volume, entry_name(row, sequence))
     except NotFound as error:

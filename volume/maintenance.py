@@ -14,11 +14,11 @@ from itertools import pairwise, takewhile
 from msgspec.structs import replace
 
 from core.errors import NotFound, RingstackError
-from core.jump_safe_clock import PatientClock
+from core.jump_safe_clock import JumpSafeClock
 from volume.block_address import HOLE
 from volume.branch import Row, branch_prefix, entry_name
 from volume.checkpointer import MAP_PREFIX, Checkpointer
-from volume.context import Site
+from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Fenced
 from volume.entry import MOVE, Entry
 from volume.log import Log
@@ -50,12 +50,12 @@ def _changed_blocks(entry: Entry) -> int:
     return entry.blocks + sum(run.length for run in entry.runs if run.offset == HOLE)
 
 
-class Upkeep:
+class Maintenance:
     """Of one attachment."""
 
     def __init__(
         self,
-        site: Site,
+        site: VolumeContext,
         row: Row,
         recovered: Recovered,
         state: State,
@@ -73,7 +73,7 @@ class Upkeep:
         self._fresh = list(recovered.fresh)
         self._fresh_blocks = sum(map(_changed_blocks, recovered.fresh))
         self._highest_pin = max((pin.position for pin in state.pins), default=0)
-        self._clock = PatientClock(state.newest.time_us, asyncio.get_running_loop().time())
+        self._clock = JumpSafeClock(state.newest.time_us, asyncio.get_running_loop().time())
         self._task: asyncio.Task[None] | None = None
         self._lock = asyncio.Lock()
         self._seen = 0

@@ -18,7 +18,7 @@ from store.contract import Store
 from volume import removal
 from volume.branch import BranchTable, Row
 from volume.cipher import BlockCipher
-from volume.context import Site, site_of
+from volume.context import VolumeContext, site_of
 from volume.contract import Extent, Overtaken, SnapshotInfo, VolumeInfo
 from volume.diff import differences
 from volume.disk import UNNOTICED_S, LogDisk, ViewDisk, window_of
@@ -43,7 +43,7 @@ from volume.state import (
     with_pin,
     without_pin,
 )
-from volume.state_store import Known
+from volume.state_store import VersionedState
 from volume.takeover import Closed, close_branch, new_branch
 from volume.tuning import STANDARD, Tuning
 from volume.unpin import unpin
@@ -65,7 +65,7 @@ def volumes_on(
 class StoreVolumes:
     """Volumes on objects, as a service finds them."""
 
-    def __init__(self, site: Site, service: str = "") -> None:
+    def __init__(self, site: VolumeContext, service: str = "") -> None:
         self._site = site
         self._env = site.env
         self._service = service
@@ -74,7 +74,7 @@ class StoreVolumes:
         """The same library for a service: it finds what it has made, and what it makes is its own."""
         return StoreVolumes(self._site, service)
 
-    async def _load(self, volume_id: str, of: str = "") -> Known:
+    async def _load(self, volume_id: str, of: str = "") -> VersionedState:
         """Raises NotFound("NoSuchVolume"), also while it is being deleted, or when it is another service's."""
         check_id(volume_id)
         known = await self._site.states.load(volume_id)
@@ -383,7 +383,7 @@ class StoreVolumes:
             return disk
         raise UnknownOutcome("Contended", f"volume {volume_id} is attached again and again")
 
-    async def _recover(self, known: Known) -> Recovered | None:
+    async def _recover(self, known: VersionedState) -> Recovered | None:
         """The end of the log; None when the state has changed while it was read."""
         state = known.state
         try:
@@ -393,7 +393,9 @@ class StoreVolumes:
                 raise
             return None
 
-    async def _close(self, recovered: Recovered, size: int, *, only: Known | None) -> Closed:
+    async def _close(
+        self, recovered: Recovered, size: int, *, only: VersionedState | None
+    ) -> Closed:
         """End the branch; what came in meanwhile is applied."""
         progress = recovered.progress
         progress.size = max(progress.size, size)
@@ -404,7 +406,7 @@ class StoreVolumes:
             recovered.fresh.append(entry)
         return end
 
-    async def _claim(self, known: Known, closed: Closed, owner: str) -> State | None:
+    async def _claim(self, known: VersionedState, closed: Closed, owner: str) -> State | None:
         """Name the new branch in the state; None when the take-over has to begin again."""
         for _ in range(TRIES):
             wanted = changed(

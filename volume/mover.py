@@ -12,12 +12,12 @@ from core.env import Env
 from core.errors import NotFound
 from volume.block_address import Run
 from volume.branch import BranchTable
-from volume.context import Site
+from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES
 from volume.entry import MOVE, Entry, Written, encode_footer
 from volume.log_state import Progress, still_there
 from volume.reader import Reader
-from volume.recovery import Told
+from volume.recovery import LocatedEntry
 
 AT_ONCE = 16
 NEAR_AT_ONCE = 4  # entries in memory, between which somebody else has his turn
@@ -58,7 +58,9 @@ class Taken(NamedTuple):
 class Mover:
     """Prepares cargoes."""
 
-    def __init__(self, site: Site, table: BranchTable, progress: Progress, reader: Reader) -> None:
+    def __init__(
+        self, site: VolumeContext, table: BranchTable, progress: Progress, reader: Reader
+    ) -> None:
         self._reader = reader
         self._objects = site.objects
         self._recovery = site.recovery
@@ -98,7 +100,7 @@ class Mover:
             cargo.take(taken.run, taken.origin, taken.data)
         return cargo
 
-    async def _find(self, number: int) -> Told | None:
+    async def _find(self, number: int) -> LocatedEntry | None:
         """An entry and its object, which the reader may have."""
         row = self._table.row(number)
         return await self._recovery.told(self._reader.piece(row, number), row, number)
@@ -116,7 +118,7 @@ class Mover:
             found.append(await self._take(there, group))
         return self._loaded(found)
 
-    async def _take(self, found: Told, runs: Sequence[Run]) -> list[Taken]:
+    async def _take(self, found: LocatedEntry, runs: Sequence[Run]) -> list[Taken]:
         """Read runs of one object. Raises NotFound when it has gone."""
         if not runs:
             return []

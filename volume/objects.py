@@ -14,7 +14,7 @@ import xxhash
 from core.env import Buffer
 from core.errors import NotFound, PreconditionFailed, UnknownOutcome
 from store.contract import Near, Store
-from store.record import BodyDigest, Draft, Found, ListQuery, ObjectName, ObjectRecord
+from store.record import BodyDigest, Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
 
 ACCOUNT = ".volumes"
 DATA_MARK = "data"  # of an entry of a log, whose names one attachment adds in order
@@ -179,7 +179,7 @@ class StoreObjects:
         """See the protocol."""
         if piece.inline is not None:
             return piece.inline[start : start + length]
-        found: Found = piece.handle
+        found: StoredObject = piece.handle
         parts = [part async for part in self._store.read(found, start, length)]
         return parts[0] if len(parts) == 1 else b"".join(parts)
 

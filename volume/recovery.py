@@ -12,7 +12,14 @@ from typing import NamedTuple
 
 from core.errors import Corrupt, NotFound
 from volume.branch import BranchTable, Row, entry_name
-from volume.checkpoint import TRAILER_BYTES, Place, Root, decode_delta, decode_root, root_bytes
+from volume.checkpoint import (
+    TRAILER_BYTES,
+    LeafAddress,
+    Root,
+    decode_delta,
+    decode_root,
+    root_bytes,
+)
 from volume.entry import END, Entry, decode_footer, footer_bytes
 from volume.extent_map import ExtentMap
 from volume.leaf import Leaf
@@ -43,13 +50,13 @@ class Recovered(NamedTuple):
 
     progress: Progress
     table: BranchTable
-    leaves: dict[int, Place]
+    leaves: dict[int, LeafAddress]
     base_runs: int
     fresh: list[Entry]
     tail: list[Entry]
 
 
-class Told(NamedTuple):
+class LocatedEntry(NamedTuple):
     """An entry, and the object that tells it."""
 
     entry: Entry
@@ -71,12 +78,12 @@ class Recovery:
         found = await self.told(finding, row, sequence)
         return None if found is None else found.entry
 
-    async def told(self, finding: Awaitable[Piece], row: Row, sequence: int) -> Told | None:
+    async def told(self, finding: Awaitable[Piece], row: Row, sequence: int) -> LocatedEntry | None:
         """The same with the object, which the caller may find elsewhere than in the store."""
         try:
             piece = await finding
             if isinstance(piece.handle, Entry):
-                return Told(piece.handle, piece)
+                return LocatedEntry(piece.handle, piece)
             entry = decode_footer(await self._tail(piece, TAIL_BYTES, footer_bytes))
         except NotFound as error:
             if error.code == NO_CONTAINER:
@@ -84,7 +91,7 @@ class Recovery:
             return None
         if (entry.sequence, entry.branch) != (sequence, row.branch):
             raise Corrupt("BadEntry", f"entry {sequence} of {row.volume} is another one")
-        return Told(entry, piece)
+        return LocatedEntry(entry, piece)
 
     async def _tail(self, piece: Piece, guess: int, measure: object) -> bytes | memoryview:
         """The end of an object, long enough for what `measure` finds there."""
@@ -133,7 +140,7 @@ class Recovery:
 
     async def _base(
         self, state: State, checkpoint: Checkpoint
-    ) -> tuple[Progress, dict[int, Place]]:
+    ) -> tuple[Progress, dict[int, LeafAddress]]:
         extents = ExtentMap(self._tuning.leaf_blocks)
         if checkpoint.base is None:
             start = state.rows[0].first - 1
@@ -147,14 +154,14 @@ class Recovery:
         progress.time_us = root.time_us
         return progress, places
 
-    async def _leaves(self, extents: ExtentMap, places: dict[int, Place]) -> None:
+    async def _leaves(self, extents: ExtentMap, places: dict[int, LeafAddress]) -> None:
         """Read all leaves, neighbours in one object at once."""
-        by_part: dict[Part, list[tuple[int, Place]]] = {}
+        by_part: dict[Part, list[tuple[int, LeafAddress]]] = {}
         for number, place in places.items():
             by_part.setdefault(place.part, []).append((number, place))
         limit = asyncio.Semaphore(LEAVES_AT_ONCE)
 
-        async def take(part: Part, group: Sequence[tuple[int, Place]]) -> None:
+        async def take(part: Part, group: Sequence[tuple[int, LeafAddress]]) -> None:
             async with limit:
                 piece = await self._objects.find(part.volume, part.name)
                 start = group[0][1].start
@@ -210,10 +217,10 @@ def _ledger(state: State, root: Root, extents: ExtentMap) -> Ledger:
 
 
 def grouped(
-    places: Sequence[tuple[int, Place]], bytes_max: int = 4 << 20
-) -> list[list[tuple[int, Place]]]:
+    places: Sequence[tuple[int, LeafAddress]], bytes_max: int = 4 << 20
+) -> list[list[tuple[int, LeafAddress]]]:
     """Places in one object, in order, cut into groups that are read at once."""
-    groups: list[list[tuple[int, Place]]] = []
+    groups: list[list[tuple[int, LeafAddress]]] = []
     for one in places:
         start = groups[-1][0][1].start if groups else 0
         gap = one[1].start - (groups[-1][-1][1].start + groups[-1][-1][1].length) if groups else 0

@@ -11,7 +11,7 @@ import contextlib
 from functools import partial
 
 from core.errors import Conflict, NotFound, PreconditionFailed, UnknownOutcome
-from volume.context import Site
+from volume.context import VolumeContext
 from volume.contract import Overtaken
 from volume.log_tail import find_end
 from volume.state import CLONE, SNAPSHOT, Pin, State, changed, needs_parent, without_pin
@@ -24,7 +24,7 @@ TRIES = 40
 UNFINISHED_S = 3600  # after which a clone whose making was never finished is given up
 
 
-async def delete(site: Site, volume_id: str, after: str = "") -> None:
+async def delete(site: VolumeContext, volume_id: str, after: str = "") -> None:
     """Raises NotFound, Conflict("HasSnapshots"), Overtaken."""
     for _ in range(TRIES):
         known = await site.states.load(volume_id)
@@ -53,7 +53,7 @@ def _refuse_snapshots(state: State) -> None:
         raise Conflict("HasSnapshots", f"volume {state.id} has snapshots")
 
 
-async def purge(site: Site, volume_id: str) -> None:
+async def purge(site: VolumeContext, volume_id: str) -> None:
     """Empty a deleted volume that no clone needs, and let go of its parent."""
     try:
         state = (await site.states.load(volume_id)).state
@@ -72,7 +72,7 @@ async def purge(site: Site, volume_id: str) -> None:
     await _drop(site, volume_id)
 
 
-async def clones_of(site: Site, state: State) -> list[Pin]:
+async def clones_of(site: VolumeContext, state: State) -> list[Pin]:
     """Clones that need it; those whose making was never finished are given up.
 
     Who makes one so late stores its state and then looks for its pin; here the pin goes, and then the state is looked for. So
@@ -97,7 +97,7 @@ def _with_clone(state: State, pin: Pin) -> State:
     return state if there else changed(state, pins=(*state.pins, pin))
 
 
-async def confirm_clone(site: Site, volume_id: str, parent: str) -> None:
+async def confirm_clone(site: VolumeContext, volume_id: str, parent: str) -> None:
     """A clone whose parent has given it up while it was made is of no use. Raises NotFound("NoSuchVolume")."""
     try:
         pin = (await site.states.load(parent)).state.pin(CLONE, volume_id)
@@ -108,14 +108,14 @@ async def confirm_clone(site: Site, volume_id: str, parent: str) -> None:
         raise NotFound("NoSuchVolume", f"volume {parent} has been deleted")
 
 
-async def _is_clone(site: Site, volume_id: str, parent: str) -> bool:
+async def _is_clone(site: VolumeContext, volume_id: str, parent: str) -> bool:
     try:
         return (await site.states.load(volume_id)).state.parent == parent
     except NotFound:
         return False
 
 
-async def _empty(site: Site, volume_id: str, *, keep: str = "") -> None:
+async def _empty(site: VolumeContext, volume_id: str, *, keep: str = "") -> None:
     """Remove all objects but one."""
     limit = asyncio.Semaphore(site.tuning.remove_at_once)
 
@@ -132,7 +132,7 @@ async def _empty(site: Site, volume_id: str, *, keep: str = "") -> None:
         after = names[-1]
 
 
-async def _drop(site: Site, volume_id: str) -> None:
+async def _drop(site: VolumeContext, volume_id: str) -> None:
     """Remove the container; what a fenced writer had in flight may still have to go."""
     for turn in range(TRIES):
         try:
@@ -144,7 +144,7 @@ async def _drop(site: Site, volume_id: str) -> None:
     raise UnknownOutcome("NotEmpty", f"volume {volume_id} keeps getting objects")
 
 
-async def _let_go(site: Site, parent: str, clone: str) -> None:
+async def _let_go(site: VolumeContext, parent: str, clone: str) -> None:
     """A clone needs its parent no more."""
     try:
         await unpin(site, parent, CLONE, clone)
@@ -155,7 +155,7 @@ async def _let_go(site: Site, parent: str, clone: str) -> None:
         await release_parent(site, parent)
 
 
-async def release_parent(site: Site, volume_id: str) -> None:
+async def release_parent(site: VolumeContext, volume_id: str) -> None:
     """Let go of the parent of a flattened volume, once no position from before needs it."""
     state = (await site.states.load(volume_id)).state
     if state.parent is None or needs_parent(state) or state.deleted:

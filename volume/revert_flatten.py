@@ -7,18 +7,23 @@ from __future__ import annotations
 
 from core.errors import NotFound
 from volume.checkpointer import Checkpointer
-from volume.context import Site
+from volume.context import VolumeContext
 from volume.disk import LogDisk
 from volume.log_state import Progress
 from volume.log_tail import LogEnd
 from volume.recovery import Recovered
 from volume.state import Checkpoint, Revert, State, changed, parts_of
-from volume.state_store import Known
+from volume.state_store import VersionedState
 from volume.takeover import close_branch
 
 
 async def revert(
-    site: Site, known: Known, snapshot_id: str, owner: str, *, only: Known | None = None
+    site: VolumeContext,
+    known: VersionedState,
+    snapshot_id: str,
+    owner: str,
+    *,
+    only: VersionedState | None = None,
 ) -> None:
     """The end of the log becomes what a snapshot is. Attachments are fenced, or `only` the one that this state names.
 
@@ -55,7 +60,7 @@ async def revert(
     await drop_parts(site, state, wanted)
 
 
-async def flatten(site: Site, volume_id: str, disk: LogDisk) -> None:
+async def flatten(site: VolumeContext, volume_id: str, disk: LogDisk) -> None:
     """Copy what lies in objects of parents, and store a map that needs nothing of theirs."""
     await disk.upkeep.stop()
     position = await disk.upkeep.copy_foreign()
@@ -76,7 +81,7 @@ async def flatten(site: Site, volume_id: str, disk: LogDisk) -> None:
     await drop_parts(site, before, after)
 
 
-async def drop_parts(site: Site, before: State, after: State) -> None:
+async def drop_parts(site: VolumeContext, before: State, after: State) -> None:
     """Remove checkpoint objects that a state needed and its successor does not."""
     for part in parts_of([before]) - parts_of([after]):
         if part.volume == after.id:

@@ -25,7 +25,7 @@ _HEAD_BYTES = 32
 Numbers = NDArray[np.int64]
 
 
-class Held(NamedTuple):
+class RetainedPosition(NamedTuple):
     """A position that must stay readable, from its checkpoint on."""
 
     position: int
@@ -154,7 +154,7 @@ class Ledger:
 
     # -- which may go --------------------------------------------------------------------------
 
-    def removable(self, held: Sequence[Held], limit: int) -> list[int]:
+    def removable(self, held: Sequence[RetainedPosition], limit: int) -> list[int]:
         """Dead objects that no held position reads, neither as data nor when it is recovered.
 
         `limit`: deaths after it do not count (the newest durable checkpoint, or where a retention window begins).

@@ -14,7 +14,7 @@ import msgspec
 from core.errors import Conflict, Corrupt, NotFound
 from volume.branch import Row
 from volume.contract import Overtaken, SnapshotInfo, VolumeInfo
-from volume.space_accounting import Held
+from volume.space_accounting import RetainedPosition
 
 SNAPSHOT, CLONE, VIEW = "snapshot", "clone", "view"
 VERSION = 1
@@ -225,9 +225,9 @@ def grown(state: State, size: int) -> State:
     return state if size == state.size else changed(state, size=size)
 
 
-def held(state: State) -> list[Held]:
+def held(state: State) -> list[RetainedPosition]:
     """Positions before the oldest checkpoint that the removal of objects must respect."""
-    return [Held(pin.position, pin.checkpoint.position) for pin in state.pins]
+    return [RetainedPosition(pin.position, pin.checkpoint.position) for pin in state.pins]
 
 
 def needs_parent(state: State) -> bool:

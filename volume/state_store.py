@@ -17,7 +17,7 @@ PAUSE_S = 0.05
 Change = Callable[[State], State]
 
 
-class Known(NamedTuple):
+class VersionedState(NamedTuple):
     """A state and the tag that it can be swapped by."""
 
     state: State
@@ -30,20 +30,20 @@ class States:
     def __init__(self, objects: Objects) -> None:
         self._objects = objects
 
-    async def load(self, volume_id: str) -> Known:
+    async def load(self, volume_id: str) -> VersionedState:
         """Raises NotFound("NoSuchVolume"), Corrupt."""
         try:
             piece = await self._objects.find(volume_id, STATE)
             raw = await _body(self._objects, piece)
         except NotFound:
             raise NotFound("NoSuchVolume", f"there is no volume {volume_id}") from None
-        return Known(decode_state(raw), piece.tag)
+        return VersionedState(decode_state(raw), piece.tag)
 
     async def add(self, state: State) -> None:
         """The first state of a volume. Raises PreconditionFailed when there is one."""
         await self._objects.add(state.id, STATE, encode_state(state), STATE)
 
-    async def swap(self, known: Known, state: State) -> Known:
+    async def swap(self, known: VersionedState, state: State) -> VersionedState:
         """Replace exactly what is known. Raises PreconditionFailed, UnknownOutcome, NotFound."""
         try:
             await self._objects.swap(state.id, STATE, encode_state(state), known.tag)

@@ -14,12 +14,12 @@ from typing import NamedTuple
 
 from core.errors import NotFound, PreconditionFailed, UnknownOutcome
 from volume.branch import Row, entry_name
-from volume.context import Site
+from volume.context import VolumeContext
 from volume.contract import Overtaken
 from volume.entry import END, Entry, encode_footer
 from volume.log_tail import LogEnd
 from volume.state import changed
-from volume.state_store import Known
+from volume.state_store import VersionedState
 
 END_MARK = "end"
 BRANCH_ID_BYTES = 8
@@ -32,12 +32,14 @@ class Closed(NamedTuple):
     end: LogEnd
 
 
-def new_branch(site: Site) -> str:
+def new_branch(site: VolumeContext) -> str:
     """A name nobody has used."""
     return site.env.random_bytes(BRANCH_ID_BYTES).hex()
 
 
-async def close_branch(site: Site, end: LogEnd, size: int, *, only: Known | None = None) -> Closed:
+async def close_branch(
+    site: VolumeContext, end: LogEnd, size: int, *, only: VersionedState | None = None
+) -> Closed:
     """Close the log after its last entry. Raises NotFound without a volume, Unavailable.
 
     `only` the writer that this state names: raises Overtaken, PreconditionFailed or UnknownOutcome when there is another.
@@ -65,7 +67,7 @@ async def close_branch(site: Site, end: LogEnd, size: int, *, only: Known | None
             raise Overtaken(row.volume)
 
 
-async def _put(site: Site, row: Row, ours: Entry) -> Entry:
+async def _put(site: VolumeContext, row: Row, ours: Entry) -> Entry:
     """Put an END, or learn what is in its place."""
     name = entry_name(row, ours.sequence)
     while True:

@@ -12,9 +12,9 @@ import logging
 from core.errors import NotFound, PreconditionFailed, RingstackError, UnknownOutcome
 from store.concurrent import each
 from volume.branch import entry_name
-from volume.context import Site
+from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES
-from volume.space_accounting import Held
+from volume.space_accounting import RetainedPosition
 from volume.state import Pin, changed, held, without_pin
 
 log = logging.getLogger("ringstack.volume")
@@ -22,7 +22,7 @@ log = logging.getLogger("ringstack.volume")
 ATTEMPTS = 3
 
 
-async def unpin(site: Site, volume_id: str, kind: str, pin_id: str) -> None:
+async def unpin(site: VolumeContext, volume_id: str, kind: str, pin_id: str) -> None:
     """Remove a pin, if it exists, and free the space that it held.
 
     If the space cannot be freed now, the volume's next checkpoint frees it.
@@ -45,7 +45,7 @@ async def unpin(site: Site, volume_id: str, kind: str, pin_id: str) -> None:
         return
 
 
-async def _delete_released_objects(site: Site, volume_id: str, pin: Pin) -> None:
+async def _delete_released_objects(site: VolumeContext, volume_id: str, pin: Pin) -> None:
     loaded = await site.states.load(volume_id)
     state = loaded.state
     limit = state.checkpoints[0].position
@@ -54,7 +54,9 @@ async def _delete_released_objects(site: Site, volume_id: str, pin: Pin) -> None
     recovered = await site.recovery.at(state, state.newest, state.newest.position)
     ledger, other_pins = recovered.progress.ledger, held(state)
     # The ledger also lists objects that earlier checkpoints have deleted; skip those.
-    skipped = ledger.removable([*other_pins, Held(pin.position, pin.checkpoint.position)], limit)
+    skipped = ledger.removable(
+        [*other_pins, RetainedPosition(pin.position, pin.checkpoint.position)], limit
+    )
     numbers = sorted(set(ledger.removable(other_pins, limit)) - set(skipped))
     if not numbers:
         return

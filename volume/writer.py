@@ -18,7 +18,7 @@ from volume.batch import ZERO_STRETCH, Batch, cut_zeros, overlay, touches
 from volume.block_address import NEVER
 from volume.branch import Row, entry_name
 from volume.cipher import BlockCipher
-from volume.context import Site
+from volume.context import VolumeContext
 from volume.contract import BLOCK_BYTES, Journal, Mark, Taken, Told
 from volume.entry import Entry, encode_footer
 from volume.log import Log, Ticket
@@ -68,7 +68,7 @@ class Writer:
 
     def __init__(
         self,
-        site: Site,
+        site: VolumeContext,
         row: Row,
         window: Window,
         *,

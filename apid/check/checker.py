@@ -21,7 +21,7 @@ from core.rpc.service_server import caller_of
 PATH = "/check"
 
 
-class Look(msgspec.Struct, frozen=True):
+class CheckResult(msgspec.Struct, frozen=True):
     """What one look has found; `looked` counts the things that were compared."""
 
     differences: tuple[Difference, ...]
@@ -29,14 +29,14 @@ class Look(msgspec.Struct, frozen=True):
     looked: dict[str, int]
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class RepairRequest(msgspec.Struct, frozen=True):
     """What to mend: all that is certain among these, and what is removed on request, by id."""
 
     differences: tuple[Difference, ...]
     remove: tuple[str, ...] = ()
 
 
-class Mended(msgspec.Struct, frozen=True):
+class RepairResult(msgspec.Struct, frozen=True):
     """What was done; `failed` has what could not be, and why."""
 
     mended: tuple[Difference, ...]
@@ -58,7 +58,7 @@ class Checker:
     def __init__(self, services: Services) -> None:
         self._services = services
 
-    async def look(self) -> Look:
+    async def look(self) -> CheckResult:
         """Compare everything once. Raises Unavailable when the ring does not answer."""
         block = self._services.block
         gathered = await gather(block)
@@ -67,9 +67,9 @@ class Checker:
         looked["servers"] = sum(
             not deleted_us for *_, deleted_us in gathered.facts[KINDS["servers"]]
         )
-        return Look(tuple(found), tuple(gathered.notes), looked)
+        return CheckResult(tuple(found), tuple(gathered.notes), looked)
 
-    async def mend(self, wanted: Wanted) -> Mended:
+    async def mend(self, wanted: RepairRequest) -> RepairResult:
         """Put right what is still so."""
         mended: list[Difference] = []
         failed: list[str] = []
@@ -82,7 +82,7 @@ class Checker:
                 failed.append(f"{one.text}: {error.message}")
             else:
                 mended.append(one)
-        return Mended(tuple(mended), tuple(failed))
+        return RepairResult(tuple(mended), tuple(failed))
 
     def before(self, others: Handler) -> Handler:
         """Answers `/check`, and has everything else answered by others."""
@@ -106,4 +106,4 @@ class Checker:
         if request.method == "GET":
             return await self.look()
         raw = await request.body.read_all(limits.FRAME_BYTES_MAX)
-        return await self.mend(msgspec.json.decode(raw, type=Wanted))
+        return await self.mend(msgspec.json.decode(raw, type=RepairRequest))

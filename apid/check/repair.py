@@ -32,7 +32,7 @@ from core.sql import rows
 from core.sql.database import Connection, after_commit
 from core.sql.rows import Row
 from imaged.db import images
-from imaged.service import Library
+from imaged.service import Service
 from networkd.db import ports
 
 QUEUES = (servers.JOBS, blockd.db.job_queue.JOBS, imaged.job_queue.JOBS)
@@ -44,7 +44,7 @@ class Services(NamedTuple):
 
     compute: ComputeService
     block: BlockService
-    images: Library
+    images: Service
 
     @contextlib.asynccontextmanager
     async def write(self, *ids: str) -> AsyncIterator[Connection]:
@@ -95,7 +95,7 @@ async def close_export(services: Services, about: Row) -> None:
     await services.block.nodes.exports(about["node"]).close(about["id"])
 
 
-async def settle_status(services: Services, about: Row) -> None:
+async def recompute_status(services: Services, about: Row) -> None:
     """A volume's status, from its attachments."""
     async with services.write(about["id"]) as db:
         await attachments.settle_status(db, services.block, about["id"])
@@ -214,7 +214,7 @@ async def remove_port(services: Services, about: Row) -> None:
         await services.compute.networks.delete_port(db, about["id"], about["device_id"])
 
 
-async def let_go_of_port(services: Services, about: Row) -> None:
+async def drop_references_to_deleted_port(services: Services, about: Row) -> None:
     """Nothing leads to a port that is gone."""
     async with services.write() as db:
         if await rows.by_id(db, ports.TABLE, about["port_id"]) is None:
@@ -241,16 +241,16 @@ async def remove_machine(services: Services, about: Row) -> None:
             raise Conflict("Used", f"there is a server {about['id']}")
         order = {"id": compute.new_id(), "host": about["host"], "server_id": about["id"]}
         await rows.insert(db, sent_state.TABLE, {**order, "devices": []})
-        servers.tell_host(db, compute, about["host"])
+        servers.notify_host(db, compute, about["host"])
 
 
-async def claim_room(services: Services, about: Row) -> None:
+async def create_allocation(services: Services, about: Row) -> None:
     """A server has the room of its flavor on its host."""
     async with services.write(about["id"]) as db:
         server = await servers.get(db, about["id"])
-        host = await hosts.named(db, server["host"] or "")
+        host = await hosts.get_by_name(db, server["host"] or "")
         if host is not None and not await claims.of(db, server["id"]):
-            needed = (await select_host.ask_of(db, server)).resources
+            needed = (await select_host.build_request_spec(db, server)).resources
             owner = {
                 "kind": "INSTANCE",
                 **{name: server[name] for name in ("project_id", "user_id")},
@@ -260,19 +260,19 @@ async def claim_room(services: Services, about: Row) -> None:
             )
 
 
-async def release_room(services: Services, about: Row) -> None:
+async def delete_allocation(services: Services, about: Row) -> None:
     """What something that is over had claimed is free."""
     async with services.write(about["consumer_id"]) as db:
         await claims.release(db, services.compute, about["consumer_id"])
 
 
-async def count_room(services: Services, about: Row) -> None:
+async def recount_usage(services: Services, about: Row) -> None:
     """A host's use is the sum of what is claimed."""
     async with services.write() as db:
         await claims.recount(db, about["provider_id"], about["resource_class"])
 
 
-async def forget_job(services: Services, about: Row) -> None:
+async def delete_job(services: Services, about: Row) -> None:
     """Nobody need do it any more."""
     async with services.write() as db:
         for queue in QUEUES:
@@ -287,7 +287,7 @@ MENDERS: Mapping[str, Mender] = {
     "volume-left-over": remove_data,
     "image-left-over": remove_image_data,
     "position-left-over": remove_position,
-    "volume-status": settle_status,
+    "volume-status": recompute_status,
     "volume-stuck": partial(end_status, VOLUME),
     "snapshot-stuck": partial(end_status, SNAPSHOT),
     "backup-stuck": partial(end_status, BACKUP),
@@ -302,11 +302,11 @@ MENDERS: Mapping[str, Mender] = {
     "port-unknown-to-server": release_port,
     "port-unknown": remove_kept_port,
     "port-without-device": remove_port,
-    "floating-address-without-port": let_go_of_port,
+    "floating-address-without-port": drop_references_to_deleted_port,
     "server-stuck": delete_server,
     "machine-unknown": remove_machine,
-    "server-without-room": claim_room,
-    "room-of-no-server": release_room,
-    "room-counted-wrongly": count_room,
-    "job-of-nothing": forget_job,
+    "server-without-room": create_allocation,
+    "room-of-no-server": delete_allocation,
+    "room-counted-wrongly": recount_usage,
+    "job-of-nothing": delete_job,
 }

@@ -12,16 +12,16 @@ from typing import Any, NamedTuple
 import msgspec
 
 from apid.iam import entities, keys, policies, sts
-from apid.iam.authentication import CONTEXT, HOLDER, signed_door
+from apid.iam.authentication import CONTEXT, HOLDER, sigv4_authenticator
 from apid.iam.operation import Operation
-from apid.iam.request import Asked, Result, not_built
+from apid.iam.request import IamRequest, Result, not_built
 from apid.iam.rules import CHANGE, RULES, SHOW
 from authd.accounts import numbers
 from authd.accounts.members import changed
-from authd.service import Authority
+from authd.service import Service as Authority
 from core.api import query_protocol
-from core.api.app import App, Dialect
-from core.api.call import Answer, Call
+from core.api.app import ApiConventions, App
+from core.api.call import ApiRequest, ApiResponse
 from core.api.context import RequestContext
 from core.api.fault import Fault
 from core.api.query_protocol import FORM, SIGNED, XML, QueryFault, nested
@@ -71,7 +71,7 @@ class QueryApi:
         """One address for all: the action is a parameter."""
         return [Route("POST", "/", OWN, self.answer, streams=True)]
 
-    async def answer(self, call: Call) -> Answer:
+    async def answer(self, call: ApiRequest) -> ApiResponse:
         """Do what a request's parameters ask for. Raises QueryFault."""
         given = nested(call.request.context[FORM])
         action = str(given.get("Action", ""))
@@ -99,16 +99,18 @@ class QueryApi:
         headers = (XML, ("x-amzn-RequestId", call.request_id))
         namespace = self._service.namespace
         body = query_protocol.answer(namespace, action, result, call.request_id)
-        return Answer(body, headers=headers)
+        return ApiResponse(body, headers=headers)
 
     async def _done(
-        self, call: Call, operation: Operation, holder: KeyReply, given: Mapping[str, Any]
+        self, call: ApiRequest, operation: Operation, holder: KeyReply, given: Mapping[str, Any]
     ) -> Result:
         authority, context = self._authority, call.request.context[CONTEXT]
         number = holder.account_number or await self._new_number(holder.identity.project_id)
         database = authority.database
         async with database.write() if operation.changes else database.read() as db:
-            return await operation.handler(Asked(authority, db, holder, number, given, context))
+            return await operation.handler(
+                IamRequest(authority, db, holder, number, given, context)
+            )
 
     async def _new_number(self, project_id: str) -> str:
         """Number an account; whoever knows a key of it has to hear of that."""
@@ -119,7 +121,7 @@ class QueryApi:
 
 
 def _check_may(
-    call: Call, holder: KeyReply, action: str, given: Mapping[str, Any], *, changes: bool
+    call: ApiRequest, holder: KeyReply, action: str, given: Mapping[str, Any], *, changes: bool
 ) -> None:
     """What is made here outlives its maker's key: so no key that somebody was lent may do it, nor one that ends. Raises QueryFault."""
     identity = holder.identity
@@ -149,7 +151,7 @@ async def for_stack(
             number = await numbers.given(db, authority.env, project_id)
             if action == "CreateUser":  # the account may just have got its number
                 await changed(db, project_id, authority.now_us())
-            asked = Asked(authority, db, KeyReply("", identity), number, given, {})
+            asked = IamRequest(authority, db, KeyReply("", identity), number, given, {})
             return await operation.handler(asked) or {}
     except Refused as error:
         kind = NotFound if error.code == "NoSuchEntity" else Refused
@@ -170,7 +172,7 @@ def make_app(authority: Authority, policy: Policy, service: Service, address: st
         RouteTable(api.routes()),
         prefix=f"/{service.name}",
         policy=policy,
-        authenticate=signed_door(authority, service.name),
+        authenticate=sigv4_authenticator(authority, service.name),
         address=address,
-        dialect=Dialect(partial(query_protocol.refusal, service.namespace)),
+        dialect=ApiConventions(partial(query_protocol.refusal, service.namespace)),
     )

@@ -10,11 +10,11 @@ import hashlib
 from collections.abc import Mapping, Sequence
 
 from authd.credential.access_keys import holder_of
-from authd.service import Authority
+from authd.service import Service
 from core.api.app import Authenticate
 from core.api.query_protocol import FORM, QueryFault, form_of
 from core.auth import ec2_signature
-from core.auth.ec2_signature import ALGORITHM, Described
+from core.auth.ec2_signature import ALGORITHM, SignedRequest
 from core.auth.identity import Identity
 from core.errors import Refused
 from core.http.server import Request
@@ -26,7 +26,7 @@ HOLDER = "holder"  # in a request's context: all that is known of who signed it
 CONTEXT = "context"  # and what conditions of policies may ask of it
 
 
-def signed_door(authority: Authority, service: str) -> Authenticate:
+def sigv4_authenticator(authority: Service, service: str) -> Authenticate:
     """Read a request's parameters and see who it is from. `service`: what it has to be signed for."""
 
     async def authenticate(request: Request) -> Identity:
@@ -64,7 +64,7 @@ def _origin_of(request: Request) -> Origin:
 
 
 async def _verify(
-    request: Request, authorization: str, origin: Origin, secret: str, authority: Authority
+    request: Request, authorization: str, origin: Origin, secret: str, authority: Service
 ) -> None:
     """Keep the parameters of a request that is signed well. Raises QueryFault."""
     raw = await request.body.read_all(FORM_BYTES_MAX)
@@ -74,7 +74,7 @@ async def _verify(
     headers = {
         name.decode("latin-1"): value.decode("latin-1") for name, value in request.headers.items()
     }
-    described = Described(
+    described = SignedRequest(
         authorization.partition("Credential=")[2].partition("/")[0],
         signature,
         origin.host,

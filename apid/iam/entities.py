@@ -10,14 +10,14 @@ import sqlalchemy as sa
 from apid.iam.names import NAME, PATH, PATH_PREFIX, SHORT_NAME, arn
 from apid.iam.operation import Operation, changing, listing, reading
 from apid.iam.request import (
-    Asked,
+    IamRequest,
     Result,
     check_together,
+    format_time,
     invalid,
     merged,
-    shown_document,
-    shown_tags,
-    shown_time,
+    render_document,
+    render_tags,
 )
 from authd.accounts import members
 from authd.accounts.members import GROUP, ROLE, USER
@@ -33,13 +33,13 @@ DESCRIPTION_CHARS_MAX = 1000
 SESSION_S, SESSION_MAX_S = 3600, 43_200
 
 
-async def named(asked: Asked, kind: str) -> Row:
+async def get_entity(asked: IamRequest, kind: str) -> Row:
     """The user, group or role that a request names. Raises NoSuchEntity."""
     name = asked.text(f"{kind.capitalize()}Name", NAMES[kind])
     return await members.get(asked.db, asked.project_id, kind, name)
 
 
-def shown(asked: Asked, row: Row, *, whole: bool = False) -> dict[str, Any]:
+def render_entity(asked: IamRequest, row: Row, *, whole: bool = False) -> dict[str, Any]:
     """One of them as answers have it; `whole`: with tags."""
     kind = row["kind"].capitalize()
     found = {
@@ -47,16 +47,16 @@ def shown(asked: Asked, row: Row, *, whole: bool = False) -> dict[str, Any]:
         f"{kind}Name": row["name"],
         f"{kind}Id": row["id"],
         "Arn": arn(asked.number, row["kind"], row),
-        "CreateDate": shown_time(row["created_us"]),
+        "CreateDate": format_time(row["created_us"]),
     }
     if row["kind"] == ROLE:
-        found["AssumeRolePolicyDocument"] = shown_document(row["trust"])
+        found["AssumeRolePolicyDocument"] = render_document(row["trust"])
         found["Description"] = row["description"] or None
         found["MaxSessionDuration"] = row["session_max_s"]
-    return {**found, "Tags": shown_tags(row["tags"]) or None} if whole else found
+    return {**found, "Tags": render_tags(row["tags"]) or None} if whole else found
 
 
-async def create(asked: Asked, kind: str) -> Result:
+async def create(asked: IamRequest, kind: str) -> Result:
     """CreateUser, CreateGroup, CreateRole."""
     row: Row = {
         "project_id": asked.project_id,
@@ -70,19 +70,19 @@ async def create(asked: Asked, kind: str) -> Result:
         row["description"] = asked.long_text("Description", DESCRIPTION_CHARS_MAX)
         row["session_max_s"] = _session_max_s(asked)
     made = await members.create(asked.db, asked.authority, row)
-    return {kind.capitalize(): shown(asked, made, whole=kind != GROUP)}
+    return {kind.capitalize(): render_entity(asked, made, whole=kind != GROUP)}
 
 
-def _session_max_s(asked: Asked) -> int:
+def _session_max_s(asked: IamRequest) -> int:
     return asked.number_of("MaxSessionDuration", SESSION_S, SESSION_S, SESSION_MAX_S)
 
 
-async def show(asked: Asked, kind: str) -> Result:
+async def show(asked: IamRequest, kind: str) -> Result:
     """One of them."""
-    return {kind.capitalize(): shown(asked, await named(asked, kind), whole=True)}
+    return {kind.capitalize(): render_entity(asked, await get_entity(asked, kind), whole=True)}
 
 
-async def show_user(asked: Asked) -> Result:
+async def show_user(asked: IamRequest) -> Result:
     """GetUser: without a name it is the caller."""
     if "UserName" in asked.given:
         return await show(asked, USER)
@@ -92,13 +92,13 @@ async def show_user(asked: Asked) -> Result:
     if asked.holder.policies is not None:
         own = await rows.by_id(asked.db, TABLE, identity.user_id)
         assert own is not None, "the key is theirs"
-        return {"User": shown(asked, own, whole=True)}
+        return {"User": render_entity(asked, own, whole=True)}
     person = await users.get(asked.db, identity.user_id)
     row = {**person, "kind": USER, "path": "/", "tags": {}}
-    return {"User": shown(asked, row)}
+    return {"User": render_entity(asked, row)}
 
 
-async def list_all(asked: Asked, kind: str) -> Result:
+async def list_all(asked: IamRequest, kind: str) -> Result:
     """ListUsers, ListGroups, ListRoles."""
     page, prefix = asked.page(), asked.text("PathPrefix", PATH_PREFIX, "/")
     found = sa.select(TABLE).where(
@@ -108,13 +108,13 @@ async def list_all(asked: Asked, kind: str) -> Result:
         sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix,
     )
     following = found.order_by(TABLE.c.lookup).limit(page.size + 1)
-    several, more = page.cut(await rows.rows(asked.db, following), "lookup")
-    return {f"{kind.capitalize()}s": [shown(asked, row) for row in several], **more}
+    several, more = page.cut(await rows.fetch_all(asked.db, following), "lookup")
+    return {f"{kind.capitalize()}s": [render_entity(asked, row) for row in several], **more}
 
 
-async def update(asked: Asked, kind: str) -> Result:
+async def update(asked: IamRequest, kind: str) -> Result:
     """UpdateUser, UpdateGroup."""
-    row = await named(asked, kind)
+    row = await get_entity(asked, kind)
     changes = {}
     new_name = f"New{kind.capitalize()}Name"
     if new_name in asked.given:
@@ -125,9 +125,9 @@ async def update(asked: Asked, kind: str) -> Result:
     return None
 
 
-async def update_role(asked: Asked) -> Result:
+async def update_role(asked: IamRequest) -> Result:
     """UpdateRole, UpdateRoleDescription."""
-    row = await named(asked, ROLE)
+    row = await get_entity(asked, ROLE)
     changes: Row = {}
     if "Description" in asked.given:
         changes["description"] = asked.long_text("Description", DESCRIPTION_CHARS_MAX)
@@ -135,80 +135,86 @@ async def update_role(asked: Asked) -> Result:
         changes["session_max_s"] = _session_max_s(asked)
     new = await members.update(asked.db, asked.authority, row, changes)
     return (
-        {"Role": shown(asked, new)} if asked.given.get("Action") == "UpdateRoleDescription" else {}
+        {"Role": render_entity(asked, new)}
+        if asked.given.get("Action") == "UpdateRoleDescription"
+        else {}
     )
 
 
-async def update_trust(asked: Asked) -> Result:
+async def update_trust(asked: IamRequest) -> Result:
     """UpdateAssumeRolePolicy."""
     changes = await asked.trust("PolicyDocument")
-    await members.update(asked.db, asked.authority, await named(asked, ROLE), changes)
+    await members.update(asked.db, asked.authority, await get_entity(asked, ROLE), changes)
     return None
 
 
-async def delete(asked: Asked, kind: str) -> Result:
+async def delete(asked: IamRequest, kind: str) -> Result:
     """DeleteUser, DeleteGroup, DeleteRole."""
-    await members.delete(asked.db, asked.authority, await named(asked, kind))
+    await members.delete(asked.db, asked.authority, await get_entity(asked, kind))
     return None
 
 
 # -- tags ----------------------------------------------------------------------------------------
 
 
-async def tag(asked: Asked, kind: str) -> Result:
+async def tag(asked: IamRequest, kind: str) -> Result:
     """TagUser, TagRole."""
-    row = await named(asked, kind)
+    row = await get_entity(asked, kind)
     await rows.update(asked.db, TABLE, row["id"], {"tags": merged(row["tags"], asked.tags())})
     return None
 
 
-async def untag(asked: Asked, kind: str) -> Result:
+async def untag(asked: IamRequest, kind: str) -> Result:
     """UntagUser, UntagRole."""
-    row, keys = await named(asked, kind), asked.tag_keys()
+    row, keys = await get_entity(asked, kind), asked.tag_keys()
     left = {key: value for key, value in row["tags"].items() if key not in keys}
     await rows.update(asked.db, TABLE, row["id"], {"tags": left})
     return None
 
 
-async def list_tags(asked: Asked, kind: str) -> Result:
+async def list_tags(asked: IamRequest, kind: str) -> Result:
     """ListUserTags, ListRoleTags."""
-    row = await named(asked, kind)
-    several, more = asked.page().of(shown_tags(row["tags"]), "Key")
+    row = await get_entity(asked, kind)
+    several, more = asked.page().of(render_tags(row["tags"]), "Key")
     return {"Tags": several, **more}
 
 
 # -- groups --------------------------------------------------------------------------------------
 
 
-async def get_group(asked: Asked) -> Result:
+async def get_group(asked: IamRequest) -> Result:
     """GetGroup: with who is in it."""
-    group = await named(asked, GROUP)
+    group = await get_entity(asked, GROUP)
     ids = sa.select(membership.c.user_id).where(membership.c.group_id == group["id"])
-    inside = await rows.rows(asked.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
+    inside = await rows.fetch_all(asked.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
     several, more = asked.page().of(inside, "lookup")
-    return {"Group": shown(asked, group), "Users": [shown(asked, row) for row in several], **more}
+    return {
+        "Group": render_entity(asked, group),
+        "Users": [render_entity(asked, row) for row in several],
+        **more,
+    }
 
 
-async def list_groups_of(asked: Asked) -> Result:
+async def list_groups_of(asked: IamRequest) -> Result:
     """ListGroupsForUser."""
-    user = await named(asked, USER)
+    user = await get_entity(asked, USER)
     ids = sa.select(membership.c.group_id).where(membership.c.user_id == user["id"])
-    found = await rows.rows(asked.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
+    found = await rows.fetch_all(asked.db, sa.select(TABLE).where(TABLE.c.id.in_(ids)))
     several, more = asked.page().of(found, "lookup")
-    return {"Groups": [shown(asked, row) for row in several], **more}
+    return {"Groups": [render_entity(asked, row) for row in several], **more}
 
 
-async def join(asked: Asked) -> Result:
+async def join(asked: IamRequest) -> Result:
     """AddUserToGroup."""
-    group, user = await named(asked, GROUP), await named(asked, USER)
+    group, user = await get_entity(asked, GROUP), await get_entity(asked, USER)
     await members.join(asked.db, asked.authority, group, user)
     await check_together(asked, user)
     return None
 
 
-async def leave(asked: Asked) -> Result:
+async def leave(asked: IamRequest) -> Result:
     """RemoveUserFromGroup."""
-    group, user = await named(asked, GROUP), await named(asked, USER)
+    group, user = await get_entity(asked, GROUP), await get_entity(asked, USER)
     await members.leave(asked.db, asked.authority, group, user)
     return None
 
@@ -216,17 +222,17 @@ async def leave(asked: Asked) -> Result:
 # -- what nobody has here ------------------------------------------------------------------------
 
 
-async def list_nothing(asked: Asked, element: str) -> Result:
+async def list_nothing(asked: IamRequest, element: str) -> Result:
     """Lists of what users and roles cannot have here: programs look at them before they delete one."""
     for kind in (USER, ROLE):
         if f"{kind.capitalize()}Name" in asked.given:
-            await named(asked, kind)
+            await get_entity(asked, kind)
     return {element: [], "IsTruncated": False}
 
 
-async def no_password(asked: Asked) -> Result:
+async def no_password(asked: IamRequest) -> Result:
     """GetLoginProfile, DeleteLoginProfile: users have no password."""
-    user = await named(asked, USER)
+    user = await get_entity(asked, USER)
     raise Refused("NoSuchEntity", f"Login Profile for User {user['name']} cannot be found.")
 
 

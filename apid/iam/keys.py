@@ -8,9 +8,9 @@ from typing import Any
 
 import msgspec
 
-from apid.iam.entities import named
+from apid.iam.entities import get_entity
 from apid.iam.operation import Operation, changing, listing
-from apid.iam.request import Asked, Result, invalid, shown_time
+from apid.iam.request import IamRequest, Result, format_time, invalid
 from authd.accounts.members import USER, changed
 from authd.credential import credentials
 from authd.credential.access_keys import STATUS
@@ -24,7 +24,7 @@ STATUSES = re.compile("Active|Inactive")
 ACTIVE = "Active"
 
 
-async def _keys(asked: Asked, user: Row) -> list[Row]:
+async def _keys(asked: IamRequest, user: Row) -> list[Row]:
     """The credentials of a user, in clear."""
     return await credentials.of_user(asked.db, asked.authority.vault, user["id"], credentials.EC2)
 
@@ -34,18 +34,18 @@ def _shown(user: Row, row: Row) -> dict[str, Any]:
         "UserName": user["name"],
         "AccessKeyId": credentials.ec2_blob(row["blob"])["access"],
         "Status": row["extra"].get(STATUS, ACTIVE),
-        "CreateDate": shown_time(row["extra"].get("created_us", 0)),
+        "CreateDate": format_time(row["extra"].get("created_us", 0)),
     }
 
 
-async def _user(asked: Asked) -> Row:
+async def _user(asked: IamRequest) -> Row:
     """Whose keys are meant. Raises as `named`; at Amazon they would be the caller's own without a name."""
     if "UserName" not in asked.given:
         raise invalid("Name a user of IAM; your own keys: openstack ec2 credentials create")
-    return await named(asked, USER)
+    return await get_entity(asked, USER)
 
 
-async def create(asked: Asked) -> Result:
+async def create(asked: IamRequest) -> Result:
     """CreateAccessKey: the only answer with the secret."""
     user = await _user(asked)
     if len(await _keys(asked, user)) >= OF_USER_MAX:
@@ -66,7 +66,7 @@ async def create(asked: Asked) -> Result:
     return {"AccessKey": {**_shown(user, row), "SecretAccessKey": secret}}
 
 
-async def list_all(asked: Asked) -> Result:
+async def list_all(asked: IamRequest) -> Result:
     """ListAccessKeys."""
     user = await _user(asked)
     several = [_shown(user, row) for row in await _keys(asked, user)]
@@ -74,7 +74,7 @@ async def list_all(asked: Asked) -> Result:
     return {"AccessKeyMetadata": found, **more}
 
 
-async def _wanted(asked: Asked) -> Row:
+async def _wanted(asked: IamRequest) -> Row:
     """The key that a request names. Raises NoSuchEntity."""
     user, access = await _user(asked), asked.text("AccessKeyId", ACCESS)
     for row in await _keys(asked, user):
@@ -83,7 +83,7 @@ async def _wanted(asked: Asked) -> Row:
     raise Refused("NoSuchEntity", f"The Access Key with id {access} cannot be found.")
 
 
-async def update(asked: Asked) -> Result:
+async def update(asked: IamRequest) -> Result:
     """UpdateAccessKey: a key may rest."""
     row, status = await _wanted(asked), asked.text("Status", STATUSES)
     extra = {**row["extra"], STATUS: status}
@@ -92,7 +92,7 @@ async def update(asked: Asked) -> Result:
     return None
 
 
-async def delete(asked: Asked) -> Result:
+async def delete(asked: IamRequest) -> Result:
     """DeleteAccessKey."""
     await credentials.delete(asked.db, await _wanted(asked), asked.authority.now_us())
     return None

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
-from apid.iam.request import Asked, Result
+from apid.iam.request import IamRequest, Result
 
-Handler = Callable[[Asked], Awaitable[Result]]
+Handler = Callable[[IamRequest], Awaitable[Result]]
 PAGED = frozenset({"Marker", "MaxItems"})
 
 

@@ -8,18 +8,18 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from apid.iam.entities import DESCRIPTION_CHARS_MAX, named
+from apid.iam.entities import DESCRIPTION_CHARS_MAX, get_entity
 from apid.iam.names import BUILT_IN, NAME, PATH, PATH_PREFIX, arn_of, policy_arn
 from apid.iam.operation import Operation, changing, listing, reading
 from apid.iam.request import (
-    Asked,
+    IamRequest,
     Result,
     check_together,
+    format_time,
     invalid,
     merged,
-    shown_document,
-    shown_tags,
-    shown_time,
+    render_document,
+    render_tags,
 )
 from authd.accounts import policies
 from authd.accounts.members import GROUP, ROLE, USER
@@ -40,7 +40,7 @@ def _built_in(name: str) -> Row:
     return {"id": name, "name": name}
 
 
-async def _wanted(asked: Asked) -> Row:
+async def _wanted(asked: IamRequest) -> Row:
     """The policy whose ARN a request gives; of a built-in one only `id` and `name`. Raises NoSuchEntity."""
     text = asked.long_text("PolicyArn", 2048)
     found = arn_of(text)
@@ -56,7 +56,7 @@ async def _wanted(asked: Asked) -> Row:
     return row
 
 
-async def _own(asked: Asked) -> Row:
+async def _own(asked: IamRequest) -> Row:
     """The same, when it may be changed. Raises AccessDenied for Amazon's."""
     row = await _wanted(asked)
     if "path" not in row:
@@ -64,7 +64,7 @@ async def _own(asked: Asked) -> Row:
     return row
 
 
-def _shown(asked: Asked, row: Row, count: int, *, whole: bool = False) -> dict[str, Any]:
+def _shown(asked: IamRequest, row: Row, count: int, *, whole: bool = False) -> dict[str, Any]:
     """A policy that so many have. `whole`: with description and tags."""
     is_own = "path" in row
     found = {
@@ -76,12 +76,12 @@ def _shown(asked: Asked, row: Row, count: int, *, whole: bool = False) -> dict[s
         "AttachmentCount": count,
         "PermissionsBoundaryUsageCount": 0,
         "IsAttachable": True,
-        "CreateDate": shown_time(row["created_us"] if is_own else 0),
-        "UpdateDate": shown_time(row["updated_us"] if is_own else 0),
+        "CreateDate": format_time(row["created_us"] if is_own else 0),
+        "UpdateDate": format_time(row["updated_us"] if is_own else 0),
     }
     if whole and is_own:
         found["Description"] = row["description"] or None
-        found["Tags"] = shown_tags(row["tags"]) or None
+        found["Tags"] = render_tags(row["tags"]) or None
     return found
 
 
@@ -89,12 +89,12 @@ def _shown_version(row: Row, version: Row, *, whole: bool = False) -> dict[str, 
     found = {
         "VersionId": f"v{version['number']}",
         "IsDefaultVersion": version["number"] == row["default_version"],
-        "CreateDate": shown_time(version["created_us"]),
+        "CreateDate": format_time(version["created_us"]),
     }
-    return {**found, "Document": shown_document(version["document"])} if whole else found
+    return {**found, "Document": render_document(version["document"])} if whole else found
 
 
-async def create(asked: Asked) -> Result:
+async def create(asked: IamRequest) -> Result:
     """CreatePolicy."""
     row: Row = {
         "project_id": asked.project_id,
@@ -107,14 +107,14 @@ async def create(asked: Asked) -> Result:
     return {"Policy": _shown(asked, made, 0, whole=True)}
 
 
-async def show(asked: Asked) -> Result:
+async def show(asked: IamRequest) -> Result:
     """GetPolicy."""
     row = await _wanted(asked)
     counts = await policies.attachment_counts(asked.db, asked.project_id)
     return {"Policy": _shown(asked, row, counts.get(row["id"], 0), whole=True)}
 
 
-async def list_all(asked: Asked) -> Result:
+async def list_all(asked: IamRequest) -> Result:
     """ListPolicies."""
     page, prefix = asked.page(), asked.text("PathPrefix", PATH_PREFIX, "/")
     scope = asked.text("Scope", SCOPES, "All")
@@ -122,7 +122,7 @@ async def list_all(asked: Asked) -> Result:
     if scope != "AWS":
         own = sa.select(TABLE).where(TABLE.c.project_id == asked.project_id)
         fitting = own.where(sa.func.substr(TABLE.c.path, 1, len(prefix)) == prefix)
-        found += await rows.rows(asked.db, fitting)
+        found += await rows.fetch_all(asked.db, fitting)
     if scope != "Local" and prefix == "/":
         found += [{**_built_in(name), "lookup": name.lower()} for name in policies.BUILT_IN]
     counts = await policies.attachment_counts(asked.db, asked.project_id)
@@ -132,20 +132,20 @@ async def list_all(asked: Asked) -> Result:
     return {"Policies": [_shown(asked, row, counts.get(row["id"], 0)) for row in several], **more}
 
 
-async def delete(asked: Asked) -> Result:
+async def delete(asked: IamRequest) -> Result:
     """DeletePolicy."""
     await policies.delete(asked.db, await _own(asked))
     return None
 
 
-async def tag(asked: Asked) -> Result:
+async def tag(asked: IamRequest) -> Result:
     """TagPolicy."""
     row = await _own(asked)
     await rows.update(asked.db, TABLE, row["id"], {"tags": merged(row["tags"], asked.tags())})
     return None
 
 
-async def untag(asked: Asked) -> Result:
+async def untag(asked: IamRequest) -> Result:
     """UntagPolicy."""
     row, keys = await _own(asked), asked.tag_keys()
     left = {key: value for key, value in row["tags"].items() if key not in keys}
@@ -153,17 +153,17 @@ async def untag(asked: Asked) -> Result:
     return None
 
 
-async def list_tags(asked: Asked) -> Result:
+async def list_tags(asked: IamRequest) -> Result:
     """ListPolicyTags."""
     row = await _wanted(asked)
-    several, more = asked.page().of(shown_tags(row.get("tags", {})), "Key")
+    several, more = asked.page().of(render_tags(row.get("tags", {})), "Key")
     return {"Tags": several, **more}
 
 
 # -- versions ------------------------------------------------------------------------------------
 
 
-async def create_version(asked: Asked) -> Result:
+async def create_version(asked: IamRequest) -> Result:
     """CreatePolicyVersion."""
     row, is_default = await _own(asked), asked.flag("SetAsDefault")
     made = await policies.add_version(
@@ -174,13 +174,13 @@ async def create_version(asked: Asked) -> Result:
     return {"PolicyVersion": _shown_version(row, made)}
 
 
-async def _versions(asked: Asked, row: Row) -> list[Row]:
+async def _versions(asked: IamRequest, row: Row) -> list[Row]:
     if "path" in row:
         return await policies.versions(asked.db, row)
     return [{"number": 1, "created_us": 0, "document": policies.BUILT_IN[row["name"]]}]
 
 
-async def _version(asked: Asked, row: Row) -> Row:
+async def _version(asked: IamRequest, row: Row) -> Row:
     """The version that a request names. Raises NoSuchEntity."""
     name = asked.text("VersionId", VERSION)
     for one in await _versions(asked, row):
@@ -189,21 +189,21 @@ async def _version(asked: Asked, row: Row) -> Row:
     raise Refused("NoSuchEntity", f"Policy {row['name']} version {name} does not exist.")
 
 
-async def show_version(asked: Asked) -> Result:
+async def show_version(asked: IamRequest) -> Result:
     """GetPolicyVersion."""
     row = await _wanted(asked)
     version = await _version(asked, row)
     return {"PolicyVersion": _shown_version({"default_version": 1, **row}, version, whole=True)}
 
 
-async def list_versions(asked: Asked) -> Result:
+async def list_versions(asked: IamRequest) -> Result:
     """ListPolicyVersions: newest first, and there are few."""
     row = {"default_version": 1, **await _wanted(asked)}
     found = [_shown_version(row, one) for one in await _versions(asked, row)]
     return {"Versions": found, "IsTruncated": False}
 
 
-async def set_default(asked: Asked) -> Result:
+async def set_default(asked: IamRequest) -> Result:
     """SetDefaultPolicyVersion."""
     row = await _own(asked)
     version = await _version(asked, row)
@@ -211,7 +211,7 @@ async def set_default(asked: Asked) -> Result:
     return None
 
 
-async def delete_version(asked: Asked) -> Result:
+async def delete_version(asked: IamRequest) -> Result:
     """DeletePolicyVersion."""
     row = await _own(asked)
     await policies.delete_version(asked.db, row, (await _version(asked, row))["number"])
@@ -221,24 +221,24 @@ async def delete_version(asked: Asked) -> Result:
 # -- who has them --------------------------------------------------------------------------------
 
 
-async def attach(asked: Asked, kind: str) -> Result:
+async def attach(asked: IamRequest, kind: str) -> Result:
     """AttachUserPolicy, AttachGroupPolicy, AttachRolePolicy."""
-    holder, row = await named(asked, kind), await _wanted(asked)
+    holder, row = await get_entity(asked, kind), await _wanted(asked)
     await policies.attach(asked.db, asked.authority, holder, row["id"])
     await check_together(asked, holder)
     return None
 
 
-async def detach(asked: Asked, kind: str) -> Result:
+async def detach(asked: IamRequest, kind: str) -> Result:
     """DetachUserPolicy, DetachGroupPolicy, DetachRolePolicy."""
-    holder, row = await named(asked, kind), await _wanted(asked)
+    holder, row = await get_entity(asked, kind), await _wanted(asked)
     await policies.detach(asked.db, asked.authority, holder, row["id"])
     return None
 
 
-async def list_attached(asked: Asked, kind: str) -> Result:
+async def list_attached(asked: IamRequest, kind: str) -> Result:
     """ListAttachedUserPolicies, ListAttachedGroupPolicies, ListAttachedRolePolicies."""
-    holder, prefix = await named(asked, kind), asked.text("PathPrefix", PATH_PREFIX, "/")
+    holder, prefix = await get_entity(asked, kind), asked.text("PathPrefix", PATH_PREFIX, "/")
     found = [
         row
         for row in await policies.attached(asked.db, holder)
@@ -251,7 +251,7 @@ async def list_attached(asked: Asked, kind: str) -> Result:
     return {"AttachedPolicies": shown, **more}
 
 
-async def list_holders(asked: Asked) -> Result:
+async def list_holders(asked: IamRequest) -> Result:
     """ListEntitiesForPolicy."""
     row = await _wanted(asked)
     wanted = asked.text(
@@ -272,35 +272,35 @@ async def list_holders(asked: Asked) -> Result:
     return {**shown, **more}
 
 
-async def put(asked: Asked, kind: str) -> Result:
+async def put(asked: IamRequest, kind: str) -> Result:
     """PutUserPolicy, PutGroupPolicy, PutRolePolicy."""
-    holder, name = await named(asked, kind), asked.text("PolicyName", NAME)
+    holder, name = await get_entity(asked, kind), asked.text("PolicyName", NAME)
     await policies.put_inline(asked.db, asked.authority, holder, name, asked.policy())
     await check_together(asked, holder)
     return None
 
 
-async def show_inline(asked: Asked, kind: str) -> Result:
+async def show_inline(asked: IamRequest, kind: str) -> Result:
     """GetUserPolicy, GetGroupPolicy, GetRolePolicy."""
-    holder, name = await named(asked, kind), asked.text("PolicyName", NAME)
+    holder, name = await get_entity(asked, kind), asked.text("PolicyName", NAME)
     row = await policies.get_inline(asked.db, holder, name)
     return {
         f"{kind.capitalize()}Name": holder["name"],
         "PolicyName": row["name"],
-        "PolicyDocument": shown_document(row["document"]),
+        "PolicyDocument": render_document(row["document"]),
     }
 
 
-async def list_inline(asked: Asked, kind: str) -> Result:
+async def list_inline(asked: IamRequest, kind: str) -> Result:
     """ListUserPolicies, ListGroupPolicies, ListRolePolicies."""
-    found = await policies.inline(asked.db, await named(asked, kind))
+    found = await policies.inline(asked.db, await get_entity(asked, kind))
     several, more = asked.page().of(found)
     return {"PolicyNames": [row["name"] for row in several], **more}
 
 
-async def delete_inline(asked: Asked, kind: str) -> Result:
+async def delete_inline(asked: IamRequest, kind: str) -> Result:
     """DeleteUserPolicy, DeleteGroupPolicy, DeleteRolePolicy."""
-    holder, name = await named(asked, kind), asked.text("PolicyName", NAME)
+    holder, name = await get_entity(asked, kind), asked.text("PolicyName", NAME)
     await policies.delete_inline(asked.db, asked.authority, holder, name)
     return None
 

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 from urllib.parse import quote
 
 from authd.accounts import policies, principals
-from authd.service import Authority
+from authd.service import Service
 from authd.times import instant
 from core.api.query_protocol import QueryFault
 from core.auth.identity_wire import KeyReply
@@ -62,13 +62,13 @@ class Page(NamedTuple):
         return rows, {"IsTruncated": True, "Marker": marker}
 
 
-class Asked(NamedTuple):
+class IamRequest(NamedTuple):
     """`number` is that of the account, `given` what was asked for, `db` the transaction that all of it happens in.
 
     `context`: what conditions of policies may ask of the request.
     """
 
-    authority: Authority
+    authority: Service
     db: Connection
     holder: KeyReply
     number: str
@@ -148,9 +148,9 @@ class Asked(NamedTuple):
         text = self._document(name, TRUST_CHARS_MAX)
         _read(policy.parse_trust, text)
         _read(policy.check_trust_keys, policy.parse_trust(text))
-        named = policy.named_in(text)
+        named = policy.principals_in(text)
         ids = await principals.ids_of(self.db, named)
-        _read(partial(policy.check_known, named), ids)
+        _read(partial(policy.check_principals_exist, named), ids)
         return {"trust": text, "trusted": policy.people_of(named, ids)}
 
     def _document(self, name: str, chars_max: int) -> str:
@@ -167,7 +167,7 @@ def _read(parse: Callable[[Any], Any], given: object) -> None:
         raise QueryFault("MalformedPolicyDocument", error.message) from None
 
 
-async def check_together(asked: Asked, holder: Row) -> None:
+async def check_together(asked: IamRequest, holder: Row) -> None:
     """All that a user, group or role has now can be asked at each request. Raises LimitExceeded."""
     try:
         joined(await policies.documents(asked.db, holder))
@@ -183,16 +183,16 @@ def merged(tags: Mapping[str, str], more: Mapping[str, str]) -> dict[str, str]:
     return found
 
 
-def shown_tags(tags: Mapping[str, str]) -> list[dict[str, str]]:
+def render_tags(tags: Mapping[str, str]) -> list[dict[str, str]]:
     """Tags as answers have them."""
     return [{"Key": key, "Value": tags[key]} for key in sorted(tags)]
 
 
-def shown_document(text: str) -> str:
+def render_document(text: str) -> str:
     """A policy as answers have it: escaped as in a URL."""
     return quote(text, safe="")
 
 
-def shown_time(us: int) -> str:
+def format_time(us: int) -> str:
     """A time as answers have it, to the second."""
     return instant(us - us % 1_000_000).partition(".")[0] + "Z"

@@ -12,9 +12,9 @@ import msgspec
 
 from apid.iam.names import SHORT_NAME, arn, arn_of
 from apid.iam.operation import Operation, reading
-from apid.iam.request import Asked, Result, invalid, shown_time
+from apid.iam.request import IamRequest, Result, format_time, invalid
 from authd.accounts import members, numbers, sessions
-from authd.accounts.sessions import Made
+from authd.accounts.sessions import IssuedSession
 from core.api.query_protocol import QueryFault
 from core.errors import Refused
 from core.sql import rows
@@ -33,13 +33,13 @@ CHAINED_MAX_S = 3600  # of a role that was assumed by another
 POLICY_CHARS_MAX = 2048
 
 
-def principal_of(asked: Asked) -> Principal:
+def principal_of(asked: IamRequest) -> Principal:
     """The caller as policies know them."""
     holder = Holder(asked.holder.policies, asked.holder.role, asked.number)
     return caller_of(asked.holder.identity, holder).principal
 
 
-def arn_of_caller(asked: Asked) -> str:
+def arn_of_caller(asked: IamRequest) -> str:
     """What GetCallerIdentity calls somebody."""
     name = principal_of(asked).user
     if asked.holder.role:
@@ -47,14 +47,14 @@ def arn_of_caller(asked: Asked) -> str:
     return f"arn:aws:iam::{asked.number}:user/{name}"
 
 
-def _id_of_caller(asked: Asked) -> str:
+def _id_of_caller(asked: IamRequest) -> str:
     identity = asked.holder.identity
     if not asked.holder.role:
         return identity.user_id
     return f"{identity.user_id}:{identity.user_name.rpartition('/')[2]}"
 
 
-async def caller(asked: Asked) -> Result:
+async def caller(asked: IamRequest) -> Result:
     """GetCallerIdentity: everybody may ask."""
     return {
         "UserId": _id_of_caller(asked),
@@ -63,16 +63,16 @@ async def caller(asked: Asked) -> Result:
     }
 
 
-def _shown(made: Made) -> dict[str, Any]:
+def _shown(made: IssuedSession) -> dict[str, Any]:
     return {
         "AccessKeyId": made.access,
         "SecretAccessKey": made.session.secret,
         "SessionToken": made.token,
-        "Expiration": shown_time(made.session.ends_us),
+        "Expiration": format_time(made.session.ends_us),
     }
 
 
-async def session_token(asked: Asked) -> Result:
+async def session_token(asked: IamRequest) -> Result:
     """GetSessionToken: a temporary key with the rights of a lasting one."""
     if asked.holder.ends_us:
         raise QueryFault(
@@ -88,7 +88,7 @@ def _trust(role: Row) -> Policy:
     return parse_trust(role["trust"], msgspec.json.encode(role["trusted"]).decode())
 
 
-async def assume_role(asked: Asked) -> Result:
+async def assume_role(asked: IamRequest) -> Result:
     """AssumeRole: the rights of a role for a while, instead of one's own."""
     text = asked.long_text("RoleArn", 2048)
     name = asked.text("RoleSessionName", SESSION_NAME)
@@ -122,20 +122,20 @@ async def assume_role(asked: Asked) -> Result:
     return {"Credentials": _shown(made), "AssumedRoleUser": user}
 
 
-async def _role(asked: Asked, text: str) -> Row | None:
+async def _role(asked: IamRequest, text: str) -> Row | None:
     """The role with an ARN, of whatever account. Raises QueryFault for what is no ARN of a role."""
     found = arn_of(text)
     if found is None or found.kind != "role" or SHORT_NAME.fullmatch(found.name) is None:
         raise invalid(f"{text[:300]} is invalid")
     project_id = await numbers.project_of(asked.db, found.account)
     wanted = {"project_id": project_id, "kind": members.ROLE, "lookup": found.name.lower()}
-    for row in await rows.matching(asked.db, members.TABLE, **wanted):
+    for row in await rows.filter_by(asked.db, members.TABLE, **wanted):
         if arn(found.account, "role", row) == text:
             return row
     return None
 
 
-def _session_policy(asked: Asked) -> str:
+def _session_policy(asked: IamRequest) -> str:
     """What the session may do at most. Raises QueryFault."""
     text = asked.long_text("Policy", POLICY_CHARS_MAX)
     if text:

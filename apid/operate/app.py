@@ -8,14 +8,14 @@ from apid.operate.cloud_api import CloudApi
 from apid.operate.ring_api import RingApi
 from apid.operate.service import Service
 from core.api.app import App, Authenticate
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import PUBLIC, Route, RouteTable
 
 PREFIX = "/operate"
 TYPE = "operate"
 
 
-async def versions(call: Call) -> dict[str, Any]:
+async def versions(call: ApiRequest) -> dict[str, Any]:
     """The one version there is."""
     links = [{"rel": "self", "href": call.url("v1")}]
     return {"versions": [{"id": "v1", "status": "CURRENT", "links": links}]}

@@ -10,7 +10,7 @@ from apid.operate.ring_api import RingApi
 from apid.operate.service import Service, as_faults
 from apid.operate.slow_requests import COUNT_MAX, traced
 from apid.operate.why_object import explain
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
 from store.record import ObjectName
@@ -34,7 +34,7 @@ class CloudApi:
             Route("GET", "/v1/requests/{request}", rules.REQUESTS, self.request),
         ]
 
-    async def health(self, call: Call) -> dict[str, Any]:
+    async def health(self, call: ApiRequest) -> dict[str, Any]:
         """Findings as `ringstack doctor` has them, and the ring as `/v1/ring` shows it."""
         call.allow()
         found = await self._service.health.get()
@@ -47,7 +47,7 @@ class CloudApi:
             "ring": await self._ring.seen(call),
         }
 
-    async def nodes(self, call: Call) -> dict[str, Any]:
+    async def nodes(self, call: ApiRequest) -> dict[str, Any]:
         """Every machine of the cluster, and the processes of this one."""
         call.allow()
         service = self._service
@@ -58,7 +58,7 @@ class CloudApi:
             "processes": found.processes,
         }
 
-    async def why_object(self, call: Call) -> dict[str, Any]:
+    async def why_object(self, call: ApiRequest) -> dict[str, Any]:
         """Where the object `name` of a `container` lies; `account` is the caller's when it is not said."""
         call.allow()
         container, name = call.query.get("container"), call.query.get("name")
@@ -70,7 +70,7 @@ class CloudApi:
             where = ObjectName(account, container, name)
             return {"object": await explain(self._service.cluster, where, paused=paused)}
 
-    async def why_server(self, call: Call) -> dict[str, Any]:
+    async def why_server(self, call: ApiRequest) -> dict[str, Any]:
         """Why a server is on its host, or on none: what the scheduler's filters said of each."""
         call.allow()
         path = f"/compute/why/{quote(call.variables['server'], safe='')}"
@@ -82,7 +82,7 @@ class CloudApi:
             raise Fault(503, f"The compute service answers {status}.")
         return {"server": body}
 
-    async def requests(self, call: Call) -> dict[str, Any]:
+    async def requests(self, call: ApiRequest) -> dict[str, Any]:
         """The slowest requests that this machine has answered of late."""
         call.allow()
         count = call.query.get("limit") or "20"
@@ -90,7 +90,7 @@ class CloudApi:
             raise bad_request(f"limit is a number from 1 to {COUNT_MAX}")
         return {"requests": (await self._service.slow.get())[: int(count)]}
 
-    async def request(self, call: Call) -> dict[str, Any]:
+    async def request(self, call: ApiRequest) -> dict[str, Any]:
         """One request of late, and what it waited for if it was slow."""
         call.allow()
         logs, name = self._service.installation.logs, call.variables["request"]

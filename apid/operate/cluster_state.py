@@ -20,7 +20,7 @@ Steps = frozenset[
 ]  # partition, and the ids of the devices from and to which it goes
 
 
-class Live(NamedTuple):
+class ClusterState(NamedTuple):
     """The running cluster at one moment."""
 
     epoch: Epoch
@@ -36,7 +36,7 @@ class Live(NamedTuple):
         return {device for device, one in self.statuses.items() if not one.writable}
 
 
-class Stand(NamedTuple):
+class RebalanceProgress(NamedTuple):
     """How far a change has come. `left_bytes` and `left_parts` are of all its epochs. `awaited`: devices that are to have data, and do not answer."""
 
     epoch: int
@@ -48,7 +48,7 @@ class Stand(NamedTuple):
     awaited: tuple[Device, ...] = ()
 
 
-class Voices(NamedTuple):
+class QuorumStatus(NamedTuple):
     """Devices that do not answer, those that take part in no decision until they have learned from the others, and those that take writes."""
 
     silent: set[int]
@@ -78,7 +78,7 @@ def bytes_of_moves(epoch: Epoch, tables: Mapping[int, Table]) -> ReplicaBytes:
     return size
 
 
-def health(live: Live | None) -> dict[str, Any]:
+def health(live: ClusterState | None) -> dict[str, Any]:
     """What is under-replicated, as plain data."""
     if live is None:
         return {"running": False}

@@ -52,7 +52,7 @@ async def of_cloud(
             certificate_end(config), dt.datetime.fromtimestamp(env.wall_us() / 1e6, dt.UTC)
         ),
     ]
-    found += room(full_in_s(history(installation)))
+    found += check_capacity(full_in_s(history(installation)))
     if warning := await env.offload(lambda: shared_disk_warning(installation)):
         found.append(Finding("redundancy", True, warning, note=True))
     if config.cluster_listen is not None:
@@ -116,7 +116,7 @@ def certificate(end: dt.datetime | None, now: dt.datetime) -> Iterator[Finding]:
         yield Finding("certificate", days >= CERTIFICATE_DAYS_MIN, f"ends in {days} days{advice}")
 
 
-def room(left_s: float | None) -> Iterator[Finding]:
+def check_capacity(left_s: float | None) -> Iterator[Finding]:
     """Whether the disks will be full soon, at the pace of the last month. Pure."""
     if left_s is not None and left_s < ROOM_DAYS_MIN * 86_400:
         when = f"full in about {duration(left_s)} at the pace of the last month"

@@ -9,7 +9,7 @@ from core.env import Env
 from core.errors import RingstackError
 from core.installation import Installation
 from core.rpc.link import Link
-from core.rpc.membership import Member, Roster
+from core.rpc.membership import Member, Membership
 from core.rpc.mtls import Trust
 from noded import wire
 from noded.gossip import ask
@@ -20,7 +20,9 @@ from ring.store import RingStore
 ANSWER_S = 3.0
 
 
-async def standings(env: Env, installation: Installation, roster: Roster) -> list[dict[str, Any]]:
+async def standings(
+    env: Env, installation: Installation, roster: Membership
+) -> list[dict[str, Any]]:
     """Ask each node for its newest ring and list."""
     trust = Trust(installation.identity)
     key = installation.secrets().cluster_key
@@ -33,7 +35,7 @@ async def standings(env: Env, installation: Installation, roster: Roster) -> lis
         standing = None
         try:
             if await link.wait_up(ANSWER_S):
-                standing = wire.decode(await ask(link, wire.STANDING), wire.Standing)
+                standing = wire.decode(await ask(link, wire.STANDING), wire.NodeStatus)
         except RingstackError:
             standing = None
         finally:

@@ -9,7 +9,13 @@ import asyncio
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from apid.operate.cluster_state import Live, Stand, Steps, Voices, bytes_of_moves
+from apid.operate.cluster_state import (
+    ClusterState,
+    QuorumStatus,
+    RebalanceProgress,
+    Steps,
+    bytes_of_moves,
+)
 from ring.epoch import Epoch
 from ring.goal import Goal
 from ring.store import RingStore
@@ -24,16 +30,16 @@ from store.statuses import statuses_of
 TIMED_S = 2.0
 
 
-async def look(cluster: Cluster, *, hurried: bool = False) -> Live:
+async def look(cluster: Cluster, *, hurried: bool = False) -> ClusterState:
     """Ask every device that answers. `hurried`: who has not said within two seconds how it is counts as silent."""
     epoch = cluster.epoch  # the ring may change meanwhile
     known = {one.device: one for one in await statuses_of(cluster)}
     targets = [one for one in cluster.targets if one.device in known or not hurried]
     tables, doubts = await asyncio.gather(fetch_all(targets), doubts_of(targets))
-    return Live(epoch, tables, measure(epoch, tables), doubts, known)
+    return ClusterState(epoch, tables, measure(epoch, tables), doubts, known)
 
 
-async def look_twice(cluster: Cluster, between_s: float = TIMED_S) -> Live:
+async def sample_twice(cluster: Cluster, between_s: float = TIMED_S) -> ClusterState:
     """The same; where something is lagging a second look tells how fast it is put right."""
     live = await look(cluster)
     if not live.state.missing_bytes:
@@ -44,15 +50,15 @@ async def look_twice(cluster: Cluster, between_s: float = TIMED_S) -> Live:
     return later._replace(repair_bytes_s=max(0.0, done / between_s))
 
 
-async def voices_of(cluster: Cluster) -> Voices:
+async def voices_of(cluster: Cluster) -> QuorumStatus:
     """Who of a running cloud can decide."""
     doubts, statuses = await asyncio.gather(doubts_of(cluster.targets), statuses_of(cluster))
     silent = {one.device for one in cluster.targets} - doubts.keys()
     doubtful = {device for device, doubt in doubts.items() if doubt}
-    return Voices(silent, doubtful, {one.device for one in statuses if one.writable})
+    return QuorumStatus(silent, doubtful, {one.device for one in statuses if one.writable})
 
 
-class Watch:
+class RebalanceMonitor:
     """Follows a change of the ring from the outside."""
 
     def __init__(self, store: RingStore, cluster: Cluster) -> None:
@@ -66,7 +72,7 @@ class Watch:
         """Copies that epochs to come will move."""
         return self._later.copies
 
-    async def stand(self, tables: Mapping[int, Table] | None = None) -> Stand | None:
+    async def stand(self, tables: Mapping[int, Table] | None = None) -> RebalanceProgress | None:
         """Where the change is; None when the ring has arrived. `tables`: what the devices hold, if somebody has just asked."""
         goal = self._store.goal()
         newest = self._store.current()
@@ -90,7 +96,7 @@ class Watch:
             parts=left.parts,
         )
         wanted = {one.id for one in (goal.draft if goal else epoch).devices if one.weight > 0}
-        return Stand(
+        return RebalanceProgress(
             epoch.number,
             epoch.joint,
             left_bytes,

@@ -5,15 +5,15 @@ from __future__ import annotations
 from typing import Any
 
 from apid.operate import ring_change, rules
-from apid.operate.cluster_state import Live, Stand
+from apid.operate.cluster_state import ClusterState, RebalanceProgress
 from apid.operate.replication import voices_of
 from apid.operate.ring_change import NewDevice, Planned
 from apid.operate.ring_report import SLICES_MAX, places, report
-from apid.operate.service import Service, Sight
-from core.api.call import Call
+from apid.operate.service import RingSnapshot, Service
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import Check, Shape, array, boolean, integer, text, wrong
+from core.api.schema import Check, ObjectSchema, array, boolean, integer, invalid_field, text
 from ring.goal import Goal, Throttle
 
 RATE_BYTES_S_MAX = 1 << 40
@@ -22,18 +22,18 @@ RATE_BYTES_S_MAX = 1 << 40
 def weight(value: Any, where: str) -> None:
     """A share of the data; 0 empties a device."""
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise wrong(where, value, "is not of type 'number'")
+        raise invalid_field(where, value, "is not of type 'number'")
     if not 0 <= value < 1e9:
-        raise wrong(where, value, "is not between 0 and 1e9")
+        raise invalid_field(where, value, "is not between 0 and 1e9")
 
 
 def _inner(name: str, check: Check) -> Check:
-    return Shape({name: check}, required=(name,), more=False)
+    return ObjectSchema({name: check}, required=(name,), more=False)
 
 
 ADDED = _inner(
     "device",
-    Shape(
+    ObjectSchema(
         {
             "path": text(1, 1024),
             "node": text(1, 64),
@@ -46,12 +46,12 @@ ADDED = _inner(
         more=False,
     ),
 )
-WEIGHED = _inner("device", Shape({"weight": weight}, required=("weight",), more=False))
-REPLACED = Shape({"accept_loss": boolean}, more=False)
-APPLIED = Shape({"staged": array(text())}, more=False)
+WEIGHED = _inner("device", ObjectSchema({"weight": weight}, required=("weight",), more=False))
+REPLACED = ObjectSchema({"accept_loss": boolean}, more=False)
+APPLIED = ObjectSchema({"staged": array(text())}, more=False)
 THROTTLED = _inner(
     "throttle",
-    Shape({"paused": boolean, "rate_bytes_s": integer(0, RATE_BYTES_S_MAX)}, more=False),
+    ObjectSchema({"paused": boolean, "rate_bytes_s": integer(0, RATE_BYTES_S_MAX)}, more=False),
 )
 
 
@@ -78,14 +78,14 @@ class RingApi:
             Route("PUT", f"{top}/throttle", apply, self.throttle, 200, THROTTLED),
         ]
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Zones, nodes, devices, copies missing, what moves; with `slices=N` the places of copies as well."""
         call.allow()
         return {"ring": await self.seen(call)}
 
-    async def seen(self, call: Call) -> dict[str, Any]:
+    async def seen(self, call: ApiRequest) -> dict[str, Any]:
         """The ring as `show` tells it."""
-        sight: Sight = await self._service.ring.get()
+        sight: RingSnapshot = await self._service.ring.get()
         throttle = self._service.store.throttle()
         found = report(sight.live, sight.moving) | {
             "looked_us": sight.looked_us,
@@ -100,7 +100,7 @@ class RingApi:
             found["places"] = places(sight.live, sight.moving, int(slices))
         return found
 
-    async def add(self, call: Call) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Stage a device. Its directory must be there and empty: making it is for who owns the machine."""
         call.allow()
         installation = self._service.installation
@@ -110,7 +110,7 @@ class RingApi:
         )
         return {"device": {"id": device.id, "name": device.name, "node": device.node}}
 
-    async def weigh(self, call: Call) -> None:
+    async def weigh(self, call: ApiRequest) -> None:
         """Stage another weight."""
         call.allow()
         device, new = call.variables["device"], float(call.part("device")["weight"])
@@ -118,7 +118,7 @@ class RingApi:
             lambda: ring_change.set_weight(self._service.installation, device, new)
         )
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """Stage a removal."""
         call.allow()
         device = call.variables["device"]
@@ -126,7 +126,7 @@ class RingApi:
             lambda: ring_change.remove_device(self._service.installation, device)
         )
 
-    async def replace(self, call: Call) -> dict[str, Any]:
+    async def replace(self, call: ApiRequest) -> dict[str, Any]:
         """Stage an empty device in the place of a lost one."""
         call.allow()
         voices = await voices_of(self._service.cluster)
@@ -138,7 +138,7 @@ class RingApi:
         )
         return {"device": {"id": number}}
 
-    async def plan(self, call: Call) -> dict[str, Any]:
+    async def plan(self, call: ApiRequest) -> dict[str, Any]:
         """What `apply` would move, and the devices that are wanted."""
         call.allow()
         live = (await self._service.ring.get()).live
@@ -155,24 +155,24 @@ class RingApi:
         ]
         return {"plan": found.to_json(), "wanted": wanted}
 
-    async def forget(self, call: Call) -> None:
+    async def forget(self, call: ApiRequest) -> None:
         """Nothing is staged any more."""
         call.allow()
         await self._service.change_ring(
-            lambda: ring_change.forget_staged(self._service.installation)
+            lambda: ring_change.discard_staged(self._service.installation)
         )
 
-    async def apply(self, call: Call) -> dict[str, Any]:
+    async def apply(self, call: ApiRequest) -> dict[str, Any]:
         """Set out for what was staged. With `staged`, the lines of a plan, nothing else is applied."""
         call.allow()
-        live: Live = (await self._service.ring.get()).live
+        live: ClusterState = (await self._service.ring.get()).live
         installation, now_us = self._service.installation, self._service.env.wall_us()
         found: Planned = await self._service.change_ring(
             lambda: ring_change.apply(installation, live, now_us, call.body.get("staged"))
         )
         return {"plan": found.to_json() | {"moving": found.moving}}
 
-    async def turn_back(self, call: Call) -> None:
+    async def turn_back(self, call: ApiRequest) -> None:
         """What has moved moves back."""
         call.allow()
         now_us = self._service.env.wall_us()
@@ -180,7 +180,7 @@ class RingApi:
             lambda: ring_change.turn_back(self._service.installation, now_us)
         )
 
-    async def throttle(self, call: Call) -> dict[str, Any]:
+    async def throttle(self, call: ApiRequest) -> dict[str, Any]:
         """Let data move at another rate, or not at all."""
         call.allow()
         wanted = call.part("throttle")
@@ -190,7 +190,9 @@ class RingApi:
         return {"throttle": {"paused": found.paused, "rate_bytes_s": found.rate_bytes_s}}
 
 
-def change_of(goal: Goal | None, stand: Stand | None, throttle: Throttle) -> dict[str, Any] | None:
+def change_of(
+    goal: Goal | None, stand: RebalanceProgress | None, throttle: Throttle
+) -> dict[str, Any] | None:
     """How far a change has come; None while there is none. Copies are replicas of partitions. Pure."""
     if stand is None:
         return None

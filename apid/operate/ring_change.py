@@ -12,7 +12,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from apid.operate.cluster_state import Live, Voices, bytes_of_moves
+from apid.operate.cluster_state import ClusterState, QuorumStatus, bytes_of_moves
 from apid.operate.ring_facts import cannot_lose, staged_changes
 from core.errors import Conflict, NotFound, Refused
 from core.installation import IDENTITY, RENAMING, Installation
@@ -183,7 +183,7 @@ def remove_device(installation: Installation, device: str) -> None:
 
 
 def replace_device(
-    installation: Installation, device: str, voices: Voices, *, accept_loss: bool
+    installation: Installation, device: str, voices: QuorumStatus, *, accept_loss: bool
 ) -> int:
     """Stage a new, empty device in the place of one that is lost, and return its number. Raises NotFound, Conflict."""
     store = RingStore(installation.ring)
@@ -205,7 +205,7 @@ def replace_device(
     return number
 
 
-def _check_lost(installation: Installation, device: Device, voices: Voices) -> None:
+def _check_lost(installation: Installation, device: Device, voices: QuorumStatus) -> None:
     """Its successor can begin only where it has gone; until then the change would wait. Raises Conflict."""
     other_way = f"`ringstack ring add` and `ringstack ring remove {device.id}` exchange it without losing a copy"
     if device.id in voices.serving:
@@ -219,7 +219,7 @@ def _check_lost(installation: Installation, device: Device, voices: Voices) -> N
             )
 
 
-def wanted_ring(store: RingStore) -> Draft:
+def staged_ring(store: RingStore) -> Draft:
     """What was staged; a ring that is in use gets its missing copies along with it.
 
     On nodes that do not keep the ring nothing is staged.
@@ -231,7 +231,7 @@ def wanted_ring(store: RingStore) -> Draft:
     return draft if current is None else draft.with_all_copies()
 
 
-def forget_staged(installation: Installation) -> None:
+def discard_staged(installation: Installation) -> None:
     """Want what the ring is, or is on its way to."""
     store = RingStore(installation.ring)
     check_keeper(installation)
@@ -244,16 +244,19 @@ def forget_staged(installation: Installation) -> None:
             store.write_draft(Draft(current.settings, current.policies, *devices))
 
 
-def plan(installation: Installation, live: Live | None) -> Planned:
+def plan(installation: Installation, live: ClusterState | None) -> Planned:
     """What `apply` would move. `live`: what the devices hold, None for a cloud that does not run."""
     store = RingStore(installation.ring)
-    draft, current = wanted_ring(store), store.current()
+    draft, current = staged_ring(store), store.current()
     changes = build_changes(draft, _stable(current))
     return Planned(draft, current, changes, _sum(installation, live, current, changes))
 
 
 def apply(
-    installation: Installation, live: Live | None, now_us: int, seen: Sequence[str] | None = None
+    installation: Installation,
+    live: ClusterState | None,
+    now_us: int,
+    seen: Sequence[str] | None = None,
 ) -> Planned:
     """Set out for what was staged. May be repeated while data moves there.
 
@@ -301,7 +304,7 @@ def build_changes(draft: Draft, current: Epoch | None) -> list[Change]:
 
 def _sum(
     installation: Installation,
-    live: Live | None,
+    live: ClusterState | None,
     current: Epoch | None,
     changes: Sequence[Change],
 ) -> Plan:

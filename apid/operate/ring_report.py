@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from typing import Any, NamedTuple
 
-from apid.operate.cluster_state import Live, Steps, health
+from apid.operate.cluster_state import ClusterState, Steps, health
 from objectd.wire import DeviceStatus
 from ring.device import Device
 from ring.epoch import Epoch
@@ -29,7 +29,7 @@ def width_of(epoch: Epoch) -> int:
     return min((one for one in epoch.tables if one >= wanted), default=max(epoch.tables))
 
 
-def missing(live: Live, moving: Moving) -> Copies:
+def missing(live: ClusterState, moving: Moving) -> Copies:
     """Copies that are not there, or not whole: partition, and the device that should have it.
 
     One that is on its way lies where it was until it has arrived, unless that device is away.
@@ -48,7 +48,7 @@ def missing(live: Live, moving: Moving) -> Copies:
     return frozenset(found)
 
 
-def report(live: Live, moving: Moving) -> dict[str, Any]:
+def report(live: ClusterState, moving: Moving) -> dict[str, Any]:
     """Everything but the places of single partitions."""
     epoch, lost = live.epoch, missing(live, moving)
     width = width_of(epoch)
@@ -91,7 +91,7 @@ def report(live: Live, moving: Moving) -> dict[str, Any]:
     }
 
 
-def space_of(live: Live) -> tuple[int, int]:
+def space_of(live: ClusterState) -> tuple[int, int]:
     """Bytes that are taken, and that are free, on all disks that answer."""
     disks = disks_of(live.epoch.devices, live.statuses)
     used = sum(one.log_bytes for one in live.statuses.values())
@@ -115,7 +115,7 @@ def disks_of(devices: Iterable[Device], statuses: Mapping[int, DeviceStatus]) ->
     return found
 
 
-def _numbers(device: Device, live: Live, disks: Mapping[int, Disk]) -> dict[str, Any]:
+def _numbers(device: Device, live: ClusterState, disks: Mapping[int, Disk]) -> dict[str, Any]:
     """How full a device is, and how it is. `disk_bytes`: what all of ours on its disk use, and what is free there."""
     status = live.statuses.get(device.id)
     if status is None:
@@ -137,7 +137,7 @@ def _numbers(device: Device, live: Live, disks: Mapping[int, Disk]) -> dict[str,
     }
 
 
-def places(live: Live, moving: Moving, slices: int) -> dict[str, Any]:
+def places(live: ClusterState, moving: Moving, slices: int) -> dict[str, Any]:
     """Where copies lie, in at most so many slices of the ring: each stands for `each` partitions that follow one another.
 
     `copies` has a row for the first copy of every slice, one for the second and so on, ordered by place: where there are as many

@@ -10,20 +10,20 @@ from functools import partial
 from typing import Any, NamedTuple, TypeVar
 
 from apid.operate import health_checks
-from apid.operate.cluster_state import Live, Stand
+from apid.operate.cluster_state import ClusterState, RebalanceProgress
 from apid.operate.nodes import of_cloud
 from apid.operate.processes import processes
-from apid.operate.replication import Watch, look
-from apid.operate.ring_change import wanted_ring
+from apid.operate.replication import RebalanceMonitor, look
+from apid.operate.ring_change import staged_ring
 from apid.operate.ring_facts import staged_changes
 from apid.operate.ring_report import Moving, space_of
 from apid.operate.slow_requests import slowest
 from apid.operate.space import Point, described
 from apid.operate.space_log import history, note
-from apid.operate.ttl_cache import Recent
+from apid.operate.ttl_cache import TtlCache
 from core.api.context import RequestContext
 from core.api.fault import Fault
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import SERVICE
 from core.env import Env
@@ -46,12 +46,12 @@ SETTLE_S = 0.3  # what is only being written has arrived everywhere by then
 T = TypeVar("T")
 
 
-class Sight(NamedTuple):
+class RingSnapshot(NamedTuple):
     """The ring at one moment. `stand` is None while nothing moves; `staged` is what is wanted beyond `goal`."""
 
-    live: Live
+    live: ClusterState
     moving: Moving
-    stand: Stand | None
+    stand: RebalanceProgress | None
     goal: Goal | None
     staged: list[str]
     looked_us: int
@@ -74,7 +74,7 @@ class Service:
         installation: Installation,
         cluster: Cluster,
         policy: Policy,
-        apps: LocalApps,
+        apps: InProcessClient,
     ) -> None:
         self.env = env
         self.installation = installation
@@ -82,12 +82,12 @@ class Service:
         self.policy = policy
         self.apps = apps
         self.store = RingStore(installation.ring)
-        self._watch = Watch(self.store, cluster)
-        self.ring = Recent(self._look, RING_FRESH_S)
-        self.health = Recent(self._find, FINDINGS_FRESH_S)
-        self.space = Recent(self._read_space, SPACE_FRESH_S)
-        self.nodes = Recent(lambda: of_cloud(env, installation), FINDINGS_FRESH_S)
-        self.slow = Recent(self._read_logs, FINDINGS_FRESH_S)
+        self._watch = RebalanceMonitor(self.store, cluster)
+        self.ring = TtlCache(self._look, RING_FRESH_S)
+        self.health = TtlCache(self._find, FINDINGS_FRESH_S)
+        self.space = TtlCache(self._read_space, SPACE_FRESH_S)
+        self.nodes = TtlCache(lambda: of_cloud(env, installation), FINDINGS_FRESH_S)
+        self.slow = TtlCache(self._read_logs, FINDINGS_FRESH_S)
 
     async def run(self, work: Callable[[], T]) -> T:
         """Do what blocks. Raises Fault with the status that stands for a refusal."""
@@ -124,7 +124,7 @@ class Service:
     async def _read_logs(self) -> list[dict[str, Any]]:
         return await self.env.offload(lambda: slowest(self.installation.logs))
 
-    async def _look(self) -> Sight:
+    async def _look(self) -> RingSnapshot:
         live = await look(self.cluster, hurried=True)
         if live.state.lagging:
             await asyncio.sleep(SETTLE_S)
@@ -132,9 +132,9 @@ class Service:
         stand = await self._watch.stand(live.tables)
         now = arriving(live.epoch, live.tables) if stand is not None else frozenset()
         goal = self.store.goal()
-        staged = staged_changes(wanted_ring(self.store), goal.draft if goal else live.epoch)
+        staged = staged_changes(staged_ring(self.store), goal.draft if goal else live.epoch)
         moving = Moving(now, self._watch.later)
-        return Sight(live, moving, stand, goal, staged, self.env.wall_us())
+        return RingSnapshot(live, moving, stand, goal, staged, self.env.wall_us())
 
     async def _find(self) -> Health:
         rows = await self.env.offload(lambda: processes(self.installation))
@@ -151,7 +151,7 @@ class Service:
         return found
 
 
-def lasting(before: Live, after: Live) -> Live:
+def lasting(before: ClusterState, after: ClusterState) -> ClusterState:
     """The later look without what lags for a moment only, because it is being written. Pure."""
     known = {(one.policy, one.partition, one.device) for one in before.state.lagging}
     still = tuple(

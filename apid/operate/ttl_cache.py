@@ -12,7 +12,7 @@ STALE_S = 60.0
 T = TypeVar("T")
 
 
-class Recent(Generic[T]):
+class TtlCache(Generic[T]):
     """The last answer of `look`, asked again when it is older than `fresh_s`. What it raises is raised for who has asked.
 
     A look that takes long, because something hangs, holds nobody up who can be given the last answer: it is there for the next.

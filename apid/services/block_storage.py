@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from apid.remote import Remote
-from authd.authentication import door
-from authd.service import Authority
+from authd.authentication import authenticator
+from authd.service import Service as Authority
 from blockd.app import PREFIX, make_app, prepare, worker_of
 from blockd.rules import RULES
 from blockd.service import Service
@@ -54,5 +54,5 @@ async def open_blocks(
         callbacks,
     )
     await prepare(service)
-    app = make_app(service, door(authority, TYPE, PREFIX), api)
+    app = make_app(service, authenticator(authority, TYPE, PREFIX), api)
     return Blocks(app, VolumeAPI(service), service, worker_of(service))

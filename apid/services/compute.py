@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from apid.remote import Remote
-from authd.authentication import door
-from authd.service import Authority
+from authd.authentication import authenticator
+from authd.service import Service as Authority
 from blockd.volume_api import VolumeAPI
 from computed.app import PREFIX, make_app, prepare, worker_of
 from computed.placement import app as placement
@@ -15,7 +15,7 @@ from computed.rules import RULES
 from computed.service import Service
 from computed.subscriptions import subscribe
 from core.api.app import App
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.installation import Config, Installation, api_url
 from core.jobs.worker import Worker
@@ -27,13 +27,13 @@ TYPE = "compute"
 PLACEMENT_TYPE = "placement"
 
 
-class Below(NamedTuple):
+class ComputeDependencies(NamedTuple):
     """What servers stand on, in the same process and its transactions."""
 
     networks: PortAPI
     volumes: VolumeAPI
     images: ImageAPI
-    apps: LocalApps
+    apps: InProcessClient
     callbacks: Callbacks
 
 
@@ -48,7 +48,11 @@ class Servers:
 
 
 async def open_servers(
-    authority: Authority, remote: Remote, installation: Installation, config: Config, below: Below
+    authority: Authority,
+    remote: Remote,
+    installation: Installation,
+    config: Config,
+    below: ComputeDependencies,
 ) -> Servers:
     """Bring the tables up to date and put the service together; `worker.run_for_ever` is the caller's to run."""
     env, api = authority.env, api_url(config)
@@ -66,6 +70,6 @@ async def open_servers(
     )
     await prepare(service)
     subscribe(service, below.callbacks)
-    app = make_app(service, door(authority, TYPE, PREFIX), api)
-    door_too = door(authority, PLACEMENT_TYPE, placement.PREFIX)
+    app = make_app(service, authenticator(authority, TYPE, PREFIX), api)
+    door_too = authenticator(authority, PLACEMENT_TYPE, placement.PREFIX)
     return Servers(app, placement.make_app(service, door_too, api), service, worker_of(service))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from apid.operate.app import PREFIX as OPERATE_PREFIX
 from authd.app import PREFIX, open_authority
 from authd.bootstrap import Plan, add_new_services, bootstrap, follow_address
-from authd.service import Authority
+from authd.service import Service
 from blockd.app import PREFIX as VOLUME_PREFIX
 from computed.app import PREFIX as COMPUTE_PREFIX
 from computed.placement.app import PREFIX as PLACEMENT_PREFIX
@@ -62,7 +62,7 @@ def is_alone(installation: Installation, config: Config) -> bool:
 
 async def open_identity(
     env: Env, database: Database, installation: Installation, config: Config, secrets: Secrets
-) -> Authority:
+) -> Service:
     """Bring the tables up to date and make what a new cloud begins with."""
     keys.create(installation.keys, env)
     keyring = Keyring(installation.keys)

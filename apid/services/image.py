@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from apid.remote import Remote
-from authd.authentication import door
-from authd.service import Authority
+from authd.authentication import authenticator
+from authd.service import Service as Authority
 from core.installation import Config, Installation, api_url
 from core.sql.callbacks import Callbacks
 from imaged.app import PREFIX, Service, make_service, open_library
@@ -33,4 +33,4 @@ async def open_images(
         callbacks=callbacks,
     )
     await defaults.load(library)
-    return make_service(library, door(authority, TYPE, PREFIX), address)
+    return make_service(library, authenticator(authority, TYPE, PREFIX), address)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from authd.authentication import door
-from authd.service import Authority
+from authd.authentication import authenticator
+from authd.service import Service as Authority
 from core.api.app import App
 from core.auth.policy import Policy
 from core.installation import Config, Installation, api_url
@@ -39,5 +39,5 @@ async def open_networks(
     )
     await prepare(service)
     address = api_url(config)
-    app = make_app(service, door(authority, TYPE, PREFIX), address)
+    app = make_app(service, authenticator(authority, TYPE, PREFIX), address)
     return Networks(app, PortAPI(service))

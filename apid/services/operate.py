@@ -8,10 +8,10 @@ from typing import NamedTuple
 from apid.operate.app import PREFIX, TYPE, make_app
 from apid.operate.rules import RULES
 from apid.operate.service import Service
-from authd.authentication import door
-from authd.service import Authority
+from authd.authentication import authenticator
+from authd.service import Service as Authority
 from core.api.app import App
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.installation import Config, Installation, api_url
 from store.cluster import Cluster
@@ -32,9 +32,9 @@ def open_operators(
     others: Sequence[App],
 ) -> Operators:
     """The API. `others` are what it asks about networks and servers."""
-    apps = LocalApps()
+    apps = InProcessClient()
     apps.add(*others)
     policy = Policy(RULES, installation.policy / "operate.yaml")
     service = Service(authority.env, installation, cluster, policy, apps)
-    app = make_app(service, door(authority, TYPE, PREFIX), api_url(config))
+    app = make_app(service, authenticator(authority, TYPE, PREFIX), api_url(config))
     return Operators(app, service.note_space)

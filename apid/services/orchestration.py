@@ -11,16 +11,16 @@ import sqlalchemy as sa
 from apid.iam.app import for_stack
 from apid.iam.rules import RULES as IAM_RULES
 from authd.assignment import grants
-from authd.authentication import door
+from authd.authentication import authenticator
 from authd.credential.access_keys import signer_of
 from authd.identity import users
 from authd.login.methods import find_user
 from authd.login.scope import Name
 from authd.resource import domains, projects
-from authd.service import Authority
+from authd.service import Service as Authority
 from core.api.app import App
 from core.api.client import Client
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import ServiceIdentity, on_behalf
 from core.installation import Config, Installation, api_url, near_url, object_url
@@ -67,7 +67,7 @@ async def roles_of(db: Connection, project_id: str, user_id: str) -> frozenset[s
         return MEMBER
     table = grants.TABLE
     given = sa.select(table.c.target, table.c.target_id).where(grants.is_actor(user_id))
-    for row in await rows.rows(db, given.distinct()):
+    for row in await rows.fetch_all(db, given.distinct()):
         if "admin" in await _roles(db, user_id, row["target"], row["target_id"]):
             return MEMBER
     return NONE
@@ -105,7 +105,7 @@ async def token_of(
 
 
 async def open_stacks(
-    authority: Authority, installation: Installation, config: Config, apps: LocalApps
+    authority: Authority, installation: Installation, config: Config, apps: InProcessClient
 ) -> Stacks:
     """Bring the tables up to date and put the service together; `worker.run_for_ever` is the caller's to run."""
     policy = Policy(RULES, installation.policy / "orchestration.yaml")
@@ -124,8 +124,8 @@ async def open_stacks(
         region=config.region,
     )
     await prepare(service)
-    app = make_app(service, door(authority, TYPE, PREFIX), api_url(config))
-    by_token = door(authority, QUERY_TYPE, QUERY_PREFIX)
+    app = make_app(service, authenticator(authority, TYPE, PREFIX), api_url(config))
+    by_token = authenticator(authority, QUERY_TYPE, QUERY_PREFIX)
     signed = signed_door(authority.env, by_token, partial(signer_of, authority))
     query_app = make_query_app(service, signed, api_url(config))
     return Stacks(app, query_app, service, worker_of(service))

@@ -6,13 +6,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
 
-from apid.basic_auth import basic_door
+from apid.basic_auth import basic_authenticator
 from apid.remote import Remote
 from apid.services.orchestration import roles_of
-from authd.authentication import door
-from authd.service import Authority
+from authd.authentication import authenticator
+from authd.service import Service as Authority
 from core.api.app import App
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.installation import Config, Installation, api_url
 from meterd.accounting.record import Record
@@ -20,7 +20,7 @@ from meterd.alarms import app as alarms
 from meterd.alarms import events
 from meterd.alarms.evaluator import Evaluator
 from meterd.alarms.rules import RULES as ALARM_RULES
-from meterd.collection.pollsters import Levels
+from meterd.collection.pollsters import Pollsters
 from meterd.metrics import app as metrics
 from meterd.metrics.rules import RULES as METRIC_RULES
 from meterd.prometheus import app as prometheus
@@ -46,7 +46,7 @@ async def open_meters(
     remote: Remote,
     installation: Installation,
     config: Config,
-    apps: LocalApps,
+    apps: InProcessClient,
 ) -> Meters:
     """Bring the tables up to date and put the service together; `loops` are the caller's to run."""
     service = Service(
@@ -66,8 +66,8 @@ async def open_meters(
     record = Record(service)
     record.subscribe()
     events.subscribe(service)
-    by_token = partial(door, authority)
-    by_name = basic_door(authority, by_token(SERIES_TYPE, prometheus.PREFIX))
+    by_token = partial(authenticator, authority)
+    by_name = basic_authenticator(authority, by_token(SERIES_TYPE, prometheus.PREFIX))
     address = api_url(config)
     return Meters(
         (
@@ -78,7 +78,7 @@ async def open_meters(
         ),
         service,
         (
-            Levels(service).run_for_ever,
+            Pollsters(service).run_for_ever,
             record.run_for_ever,
             Evaluator(service).run_for_ever,
             events.worker_of(service).run_for_ever,

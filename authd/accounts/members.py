@@ -9,7 +9,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.identity import users
-from authd.service import Authority
+from authd.service import Service
 from authd.tables.account import attachment, inline_policy, member, membership
 from authd.tables.credential import credential
 from authd.tables.project import project
@@ -40,16 +40,16 @@ def full_name(row: Row) -> str:
 
 async def get(db: Connection, project_id: str, kind: str, name: str) -> Row:
     """A user, group or role by name, in whatever case. Raises NoSuchEntity."""
-    found = await rows.matching(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower())
+    found = await rows.filter_by(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower())
     if not found:
         raise absent(kind, name)
     return found[0]
 
 
-async def create(db: Connection, authority: Authority, row: Row) -> Row:
+async def create(db: Connection, authority: Service, row: Row) -> Row:
     """Add one; `row` lacks what follows from the rest. Raises EntityAlreadyExists, LimitExceeded."""
     kind, name, project_id = row["kind"], row["name"], row["project_id"]
-    same = await rows.matching(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower())
+    same = await rows.filter_by(db, TABLE, project_id=project_id, kind=kind, lookup=name.lower())
     if same:
         raise Refused(
             "EntityAlreadyExists", f"{kind.capitalize()} with name {name} already exists."
@@ -99,13 +99,13 @@ async def _create_identity(db: Connection, row: Row, now_us: int) -> None:
     await users.create(db, found)
 
 
-async def update(db: Connection, authority: Authority, row: Row, changes: Row) -> Row:
+async def update(db: Connection, authority: Service, row: Row, changes: Row) -> Row:
     """Change one. Raises EntityAlreadyExists for a name that is taken."""
     new = {**row, **changes}
     new["lookup"] = new["name"].lower()
     if new["lookup"] != row["lookup"]:
         same = {name: new[name] for name in ("project_id", "kind", "lookup")}
-        if await rows.matching(db, TABLE, **same):
+        if await rows.filter_by(db, TABLE, **same):
             text = f"{row['kind'].capitalize()} with name {new['name']} already exists."
             raise Refused("EntityAlreadyExists", text)
         if row["kind"] == USER:
@@ -116,7 +116,7 @@ async def update(db: Connection, authority: Authority, row: Row, changes: Row) -
     return new
 
 
-async def delete(db: Connection, authority: Authority, row: Row) -> None:
+async def delete(db: Connection, authority: Service, row: Row) -> None:
     """Remove one that has nothing left. Raises DeleteConflict."""
     own = row["id"]
     for table, column, what in (
@@ -146,14 +146,14 @@ async def delete_of_project(db: Connection, project_id: str, now_us: int) -> Non
     own = sa.select(TABLE.c.user_id).where(
         TABLE.c.project_id == project_id, TABLE.c.user_id.is_not(None)
     )
-    for found in await rows.rows(db, own):
+    for found in await rows.fetch_all(db, own):
         await users.delete(db, await users.get(db, found["user_id"]), now_us)
 
 
 # -- groups --------------------------------------------------------------------------------------
 
 
-async def join(db: Connection, authority: Authority, group: Row, user: Row) -> None:
+async def join(db: Connection, authority: Service, group: Row, user: Row) -> None:
     """Add a user to a group, whether they are in it or not. Raises LimitExceeded."""
     if await rows.count(db, membership, *_pair(group, user)):
         return
@@ -164,7 +164,7 @@ async def join(db: Connection, authority: Authority, group: Row, user: Row) -> N
     await changed(db, user["project_id"], authority.now_us())
 
 
-async def leave(db: Connection, authority: Authority, group: Row, user: Row) -> None:
+async def leave(db: Connection, authority: Service, group: Row, user: Row) -> None:
     """Take a user out of a group. Raises NoSuchEntity."""
     if not await rows.delete(db, membership, *_pair(group, user)):
         text = f"The user with name {user['name']} is not in the group {group['name']}."

@@ -30,5 +30,5 @@ async def given(db: Connection, env: Env, project_id: str) -> str:
 
 async def project_of(db: Connection, number: str) -> str:
     """Id of the project that has a number, "" for none."""
-    row = await rows.first(db, sa.select(account.c.id).where(account.c.number == number))
+    row = await rows.fetch_one(db, sa.select(account.c.id).where(account.c.number == number))
     return "" if row is None else str(row["id"])

@@ -8,7 +8,7 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.accounts import members
-from authd.service import Authority
+from authd.service import Service
 from authd.tables.account import (
     attachment,
     inline_policy,
@@ -50,16 +50,16 @@ def _absent(what: str) -> Refused:
 
 async def get(db: Connection, project_id: str, name: str) -> Row:
     """A policy of an account. Raises NoSuchEntity."""
-    found = await rows.matching(db, TABLE, project_id=project_id, lookup=name.lower())
+    found = await rows.filter_by(db, TABLE, project_id=project_id, lookup=name.lower())
     if not found:
         raise _absent(name)
     return found[0]
 
 
-async def create(db: Connection, authority: Authority, row: Row, document: str) -> Row:
+async def create(db: Connection, authority: Service, row: Row, document: str) -> Row:
     """Add one with its first version. Raises EntityAlreadyExists, LimitExceeded."""
     name, project_id = row["name"], row["project_id"]
-    if await rows.matching(db, TABLE, project_id=project_id, lookup=name.lower()):
+    if await rows.filter_by(db, TABLE, project_id=project_id, lookup=name.lower()):
         text = f"A policy called {name} already exists. Duplicate names are not allowed."
         raise Refused("EntityAlreadyExists", text)
     if await rows.count(db, TABLE, TABLE.c.project_id == project_id) >= OF_ACCOUNT_MAX:
@@ -93,11 +93,11 @@ async def delete(db: Connection, row: Row) -> None:
 async def versions(db: Connection, row: Row) -> list[Row]:
     """All versions, newest first."""
     found = sa.select(VERSIONS).where(VERSIONS.c.policy_id == row["id"])
-    return await rows.rows(db, found.order_by(VERSIONS.c.number.desc()))
+    return await rows.fetch_all(db, found.order_by(VERSIONS.c.number.desc()))
 
 
 async def add_version(
-    db: Connection, authority: Authority, row: Row, document: str, *, is_default: bool
+    db: Connection, authority: Service, row: Row, document: str, *, is_default: bool
 ) -> Row:
     """Add a version. Raises LimitExceeded."""
     if len(await versions(db, row)) >= VERSIONS_MAX:
@@ -119,7 +119,7 @@ async def _add_version(
     return made
 
 
-async def set_default(db: Connection, authority: Authority, row: Row, number: int) -> None:
+async def set_default(db: Connection, authority: Service, row: Row, number: int) -> None:
     """Have a version count."""
     changes = {"default_version": number, "updated_us": authority.now_us()}
     await rows.update(db, TABLE, row["id"], changes)
@@ -136,7 +136,7 @@ async def delete_version(db: Connection, row: Row, number: int) -> None:
 # -- who has them --------------------------------------------------------------------------------
 
 
-async def attach(db: Connection, authority: Authority, holder: Row, policy_id: str) -> None:
+async def attach(db: Connection, authority: Service, holder: Row, policy_id: str) -> None:
     """Give a policy, or the built-in one of this name, whether they have it or not. Raises LimitExceeded."""
     same = (attachment.c.member_id == holder["id"], attachment.c.policy_id == policy_id)
     if await rows.count(db, attachment, *same):
@@ -148,7 +148,7 @@ async def attach(db: Connection, authority: Authority, holder: Row, policy_id: s
     await members.changed(db, holder["project_id"], authority.now_us())
 
 
-async def detach(db: Connection, authority: Authority, holder: Row, policy_id: str) -> None:
+async def detach(db: Connection, authority: Service, holder: Row, policy_id: str) -> None:
     """Take it away. Raises NoSuchEntity."""
     same = (attachment.c.member_id == holder["id"], attachment.c.policy_id == policy_id)
     if not await rows.delete(db, attachment, *same):
@@ -169,14 +169,14 @@ async def attachment_counts(db: Connection, project_id: str) -> dict[str, int]:
         .where(member.c.project_id == project_id)
         .group_by(attachment.c.policy_id)
     )
-    return {row["policy_id"]: row["count"] for row in await rows.rows(db, counted)}
+    return {row["policy_id"]: row["count"] for row in await rows.fetch_all(db, counted)}
 
 
 async def attached(db: Connection, holder: Row) -> list[Row]:
     """What somebody was given, by name; of a built-in policy only `id` and `name`."""
     ids = sa.select(attachment.c.policy_id).where(attachment.c.member_id == holder["id"])
-    names = [row["policy_id"] for row in await rows.rows(db, ids)]
-    found = await rows.rows(db, sa.select(TABLE).where(TABLE.c.id.in_(names)))
+    names = [row["policy_id"] for row in await rows.fetch_all(db, ids)]
+    found = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(names)))
     found += [{"id": name, "name": name} for name in names if name in BUILT_IN]
     return sorted(found, key=lambda row: str(row["name"]))
 
@@ -185,7 +185,7 @@ async def holders(db: Connection, project_id: str, policy_id: str) -> list[Row]:
     """Who of an account has a policy."""
     ids = sa.select(attachment.c.member_id).where(attachment.c.policy_id == policy_id)
     mine = sa.select(member).where(member.c.project_id == project_id, member.c.id.in_(ids))
-    return await rows.rows(db, mine.order_by(member.c.lookup))
+    return await rows.fetch_all(db, mine.order_by(member.c.lookup))
 
 
 # -- inside of a user, group or role -------------------------------------------------------------
@@ -194,11 +194,11 @@ async def holders(db: Connection, project_id: str, policy_id: str) -> list[Row]:
 async def inline(db: Connection, holder: Row) -> list[Row]:
     """Those that are part of somebody, by name."""
     found = sa.select(inline_policy).where(inline_policy.c.member_id == holder["id"])
-    return await rows.rows(db, found.order_by(inline_policy.c.name))
+    return await rows.fetch_all(db, found.order_by(inline_policy.c.name))
 
 
 async def put_inline(
-    db: Connection, authority: Authority, holder: Row, name: str, document: str
+    db: Connection, authority: Service, holder: Row, name: str, document: str
 ) -> None:
     """Add or replace one. Raises LimitExceeded."""
     others = [row for row in await inline(db, holder) if row["name"] != name]
@@ -223,7 +223,7 @@ async def get_inline(db: Connection, holder: Row, name: str) -> Row:
     raise Refused("NoSuchEntity", text)
 
 
-async def delete_inline(db: Connection, authority: Authority, holder: Row, name: str) -> None:
+async def delete_inline(db: Connection, authority: Service, holder: Row, name: str) -> None:
     """Remove one. Raises NoSuchEntity."""
     await get_inline(db, holder, name)
     same = (inline_policy.c.member_id == holder["id"], inline_policy.c.name == name)
@@ -237,15 +237,15 @@ async def delete_inline(db: Connection, authority: Authority, holder: Row, name:
 async def documents(db: Connection, holder: Row) -> tuple[str, ...]:
     """All policies that a user or role has, themselves or by a group."""
     groups = sa.select(membership.c.group_id).where(membership.c.user_id == holder["id"])
-    whose = [holder["id"], *(row["group_id"] for row in await rows.rows(db, groups))]
+    whose = [holder["id"], *(row["group_id"] for row in await rows.fetch_all(db, groups))]
     inside = sa.select(inline_policy.c.document).where(inline_policy.c.member_id.in_(whose))
-    texts = [row["document"] for row in await rows.rows(db, inside)]
+    texts = [row["document"] for row in await rows.fetch_all(db, inside)]
     ids = sa.select(attachment.c.policy_id).where(attachment.c.member_id.in_(whose))
-    names = {row["policy_id"] for row in await rows.rows(db, ids)}
+    names = {row["policy_id"] for row in await rows.fetch_all(db, ids)}
     counting = sa.select(VERSIONS.c.document).where(
         VERSIONS.c.policy_id == TABLE.c.id,
         VERSIONS.c.number == TABLE.c.default_version,
         TABLE.c.id.in_(names),
     )
-    texts += [row["document"] for row in await rows.rows(db, counting)]
+    texts += [row["document"] for row in await rows.fetch_all(db, counting)]
     return tuple(sorted({*texts, *(BUILT_IN[name] for name in names if name in BUILT_IN)}))

@@ -25,9 +25,11 @@ async def ids_of(db: Connection, named: Collection[PrincipalName]) -> dict[str, 
     looked up at once: a policy may have hundreds.
     """
     given = {one.account for one in named}
-    numbered = {row["number"]: row["id"] for row in await rows.among(db, account, "number", given)}
+    numbered = {
+        row["number"]: row["id"] for row in await rows.filter_in(db, account, "number", given)
+    }
     wanted = {one: numbered.get(one, one) for one in given}
-    homes = {row["id"]: row for row in await rows.among(db, project, "id", wanted.values())}
+    homes = {row["id"]: row for row in await rows.filter_in(db, project, "id", wanted.values())}
     people = await _people(db, named, homes)
     made = await _members(db, named, homes)
     found: dict[str, tuple[str, ...]] = {}
@@ -54,7 +56,7 @@ async def _people(db: Connection, named: Collection[PrincipalName], homes: dict[
     names = {one.name for one in named if one.kind == kind}
     domains = {home["domain_id"] or home["id"] for home in homes.values()}
     by_name = sa.and_(table.c.name.in_(names), table.c.domain_id.in_(domains))
-    found = await rows.rows(db, sa.select(table).where(table.c.id.in_(names) | by_name))
+    found = await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(names) | by_name))
     by_id = {("", kind, row["id"]): row["id"] for row in found}
     return by_id | {(row["domain_id"], kind, row["name"]): row["id"] for row in found}
 
@@ -66,5 +68,5 @@ async def _members(db: Connection, named: Collection[PrincipalName], homes: dict
     wanted = sa.select(table).where(table.c.name.in_(names), table.c.project_id.in_(homes))
     return {
         (row["project_id"], row["kind"], members.full_name(row)): row["id"]
-        for row in await rows.rows(db, wanted)
+        for row in await rows.fetch_all(db, wanted)
     }

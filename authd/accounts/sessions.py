@@ -12,7 +12,7 @@ from typing import NamedTuple
 import msgspec
 
 from authd.credential.vault import Vault
-from authd.service import Authority
+from authd.service import Service
 from core.errors import Corrupt
 
 TOKEN_CHARS_MAX = 8192
@@ -34,7 +34,7 @@ class Session(msgspec.Struct, array_like=True, frozen=True):
     policy: str = ""
 
 
-class Made(NamedTuple):
+class IssuedSession(NamedTuple):
     """A session as its user gets it."""
 
     access: str
@@ -43,7 +43,7 @@ class Made(NamedTuple):
 
 
 def make(
-    authority: Authority,
+    authority: Service,
     parent: str,
     seconds: int,
     *,
@@ -51,7 +51,7 @@ def make(
     role_id: str = "",
     name: str = "",
     policy: str = "",
-) -> Made:
+) -> IssuedSession:
     """A new session for so long, but not beyond `ends_us` (0: no other end)."""
     end_us = authority.now_us() + seconds * SECOND_US
     random = authority.env.random_bytes
@@ -60,7 +60,7 @@ def make(
     session = Session(secret, parent, min(end_us, ends_us or end_us), role_id, name, policy)
     blob = msgspec.json.encode(session).decode()
     sealed = authority.vault.seal(_name(access), blob)
-    return Made(access, base64.b64encode(sealed).decode(), session)
+    return IssuedSession(access, base64.b64encode(sealed).decode(), session)
 
 
 def opened(vault: Vault, access: str, token: str) -> Session | None:

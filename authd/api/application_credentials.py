@@ -10,9 +10,9 @@ from authd.credential import application_credentials
 from authd.credential.delegation import refuse_for_application_credentials
 from authd.identity import users
 from authd.login.known_addresses import asker_of
-from authd.service import Authority
+from authd.service import Service
 from authd.times import instant, parsed
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, forbidden
 from core.api.listing import collection
 from core.api.route import Route
@@ -21,7 +21,7 @@ from core.api.schema import (
     NAME,
     Attributes,
     Check,
-    Shape,
+    ObjectSchema,
     array,
     boolean,
     choice,
@@ -37,7 +37,7 @@ SECRET_BYTES = 64
 RULES_MAX = 1000
 PARTS = set(application_credentials.RULE_PARTS)
 METHODS = ("DELETE", "GET", "HEAD", "PATCH", "POST", "PUT")
-ROLE = Shape({"id": ID, "name": NAME}, more=False, least=1)
+ROLE = ObjectSchema({"id": ID, "name": NAME}, more=False, least=1)
 RULE_ATTRIBUTES: Attributes = {
     "id": ID,
     "path": text(0, 225, pattern=r"/[\s\S]*"),
@@ -48,9 +48,9 @@ RULE_ATTRIBUTES: Attributes = {
 
 def _rule(value: Any, where: str) -> None:
     """An access rule: an id of one that is there, or all of it."""
-    Shape(RULE_ATTRIBUTES, more=False)(value, where)
+    ObjectSchema(RULE_ATTRIBUTES, more=False)(value, where)
     if "id" not in value:
-        Shape(RULE_ATTRIBUTES, ["path", "method", "service"])(value, where)
+        ObjectSchema(RULE_ATTRIBUTES, ["path", "method", "service"])(value, where)
 
 
 RULE: Check = _rule
@@ -66,14 +66,14 @@ ATTRIBUTES: Attributes = {
     "access_rules": array(RULE, most=RULES_MAX),
     "system": nullable(text()),
 }
-CREATE = Shape(
-    {"application_credential": Shape(ATTRIBUTES, ["name"], more=False)},
+CREATE = ObjectSchema(
+    {"application_credential": ObjectSchema(ATTRIBUTES, ["name"], more=False)},
     ["application_credential"],
     more=False,
 )
 
 
-def rule_shown(call: Call, row: Row) -> dict[str, Any]:
+def rule_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """An access rule as clients see it."""
     own = call.url("v3", "users", row["user_id"], "access_rules", row["id"])
     return {**_plain_rule(row), "links": {"self": own}}
@@ -101,7 +101,7 @@ def time_of(text: str | None, now_us: int) -> int | None:
 class ApplicationCredentials:
     """Operations on application credentials."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -117,7 +117,7 @@ class ApplicationCredentials:
             Route("DELETE", one, what.format("delete"), self.delete, 204),
         ]
 
-    async def _shown(self, db: Connection, call: Call, row: Row) -> dict[str, Any]:
+    async def _shown(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         """As clients see it, without its secret."""
         own = call.url("v3", "users", row["user_id"], "application_credentials", row["id"])
         body = {
@@ -140,19 +140,19 @@ class ApplicationCredentials:
             body["access_rules"] = [_plain_rule(rule) for rule in found]
         return body
 
-    async def _check_delegation(self, db: Connection, call: Call, *, change: bool) -> None:
+    async def _check_delegation(self, db: Connection, call: ApiRequest, *, change: bool) -> None:
         """Refuse delegated callers, but for unrestricted application credentials."""
         own_id = call.identity.application_credential_id
         if own_id and change:
             change = not (await application_credentials.get(db, own_id))["unrestricted"]
         refuse_for_application_credentials(call.identity, change=change)
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List those of a user."""
         call.allow()
         async with self._database.read() as db:
             await self._check_delegation(db, call, change=False)
-            found = await rows.matching(
+            found = await rows.filter_by(
                 db,
                 application_credentials.TABLE,
                 user_id=call.variables["user_id"],
@@ -163,7 +163,7 @@ class ApplicationCredentials:
             call, "application_credentials", found, lambda _, row: whole[row["id"]], "name"
         )
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Make one for the caller in the project of their token; its secret is shown once."""
         call.allow()
         given, identity = call.part("application_credential"), call.identity
@@ -201,7 +201,7 @@ class ApplicationCredentials:
         return {"application_credential": {**body, "secret": secret}}
 
     async def _role_ids(
-        self, db: Connection, call: Call, wanted: Sequence[dict[str, str]]
+        self, db: Connection, call: ApiRequest, wanted: Sequence[dict[str, str]]
     ) -> Sequence[str]:
         """The roles asked for with all they imply, or all that the caller has. Raises Fault 400 or 404."""
         identity = call.identity
@@ -224,14 +224,14 @@ class ApplicationCredentials:
             raise bad_request("Cannot create an application credential with unassigned role.")
         return sorted(asked)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show one."""
         async with self._database.read() as db:
             row = await self._get(db, call)
             await self._check_delegation(db, call, change=False)
             return {"application_credential": await self._shown(db, call, row)}
 
-    async def _get(self, db: Connection, call: Call) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> Row:
         """The one of a path, which counts as its owner's whatever user the path names."""
         try:
             row = await application_credentials.get(db, call.variables["application_credential_id"])
@@ -242,7 +242,7 @@ class ApplicationCredentials:
         call.allow()
         return row
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove one."""
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -268,7 +268,7 @@ def ends_shown(us: int | None) -> str | None:
 class AccessRules:
     """Operations on the access rules of a user."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
@@ -281,24 +281,24 @@ class AccessRules:
             Route("DELETE", one, "identity:delete_access_rule", self.delete, 204),
         ]
 
-    async def _user_id(self, db: Connection, call: Call) -> str:
+    async def _user_id(self, db: Connection, call: ApiRequest) -> str:
         user_id = call.variables["user_id"]
         call.allow(user={"id": user_id})
         refuse_for_application_credentials(call.identity, change=False)
         return str((await users.get(db, user_id))["id"])
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List them."""
         async with self._database.read() as db:
             user_id = await self._user_id(db, call)
             wanted = call.query.exact("service", "path", "method")
-            found = await rows.matching(
+            found = await rows.filter_by(
                 db, application_credentials.RULES, user_id=user_id, **wanted
             )
             found.sort(key=application_credentials.IN_ORDER)
         return collection(call, "access_rules", found, rule_shown, "service", "path", "method")
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show one."""
         async with self._database.read() as db:
             user_id = await self._user_id(db, call)
@@ -307,7 +307,7 @@ class AccessRules:
             )
         return {"access_rule": rule_shown(call, row)}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove one that no application credential has."""
         async with self._database.write() as db:
             user_id = await self._user_id(db, call)

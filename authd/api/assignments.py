@@ -8,11 +8,11 @@ from typing import Any
 import sqlalchemy as sa
 
 from authd.assignment import assignments, grants, roles
-from authd.assignment.assignments import Assignment, World
+from authd.assignment.assignments import Assignment, AssignmentGraph
 from authd.identity import groups, users
 from authd.resource import projects
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.query import Query
 from core.api.route import Route
@@ -34,14 +34,14 @@ EXCLUSIVE = (
 class RoleAssignments:
     """The one operation on role assignments."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
         """What is served."""
         return [Route("GET", "/v3/role_assignments", "identity:list_role_assignments", self.list)]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List assignments, filtered; a domain's reader sees those in their domain."""
         query = call.query
         async with self._database.read() as db:
@@ -66,7 +66,7 @@ class RoleAssignments:
             "links": {"self": own, "next": None, "previous": None},
         }
 
-    async def _allow(self, db: Connection, call: Call) -> None:
+    async def _allow(self, db: Connection, call: ApiRequest) -> None:
         if not call.query.flag("include_subtree"):
             call.allow(domain_id=call.identity.domain_id or None)
             return
@@ -124,12 +124,12 @@ async def granted(
             row["role_id"],
             row["inherited"],
         )
-        for row in await rows.rows(db, statement)
+        for row in await rows.fetch_all(db, statement)
     ]
     return sorted(found, key=lambda one: one[:6])
 
 
-async def world_of(db: Connection, found: Sequence[Assignment]) -> World:
+async def world_of(db: Connection, found: Sequence[Assignment]) -> AssignmentGraph:
     """What is needed to make grants effective."""
     members = {
         one.actor_id: await groups.member_ids(db, one.actor_id)
@@ -143,11 +143,11 @@ async def world_of(db: Connection, found: Sequence[Assignment]) -> World:
             tree = await projects.subtree(db, top) if top is not None else []
             below[one.target_id] = [row["id"] for row in tree]
     implied: dict[str, list[str]] = {}
-    for row in await rows.rows(db, sa.select(roles.IMPLIED)):
+    for row in await rows.fetch_all(db, sa.select(roles.IMPLIED)):
         implied.setdefault(row["prior_role_id"], []).append(row["implied_role_id"])
     local = sa.select(roles.TABLE.c.id).where(roles.TABLE.c.domain_id != "")
-    return World(
-        members, below, implied, frozenset(row["id"] for row in await rows.rows(db, local))
+    return AssignmentGraph(
+        members, below, implied, frozenset(row["id"] for row in await rows.fetch_all(db, local))
     )
 
 
@@ -181,7 +181,7 @@ async def within(
     """Those on a domain and on its projects."""
     ids = {
         row["id"]
-        for row in await rows.rows(
+        for row in await rows.fetch_all(
             db,
             sa.select(projects.TABLE.c.id).where(
                 (projects.TABLE.c.domain_id == domain_id) | (projects.TABLE.c.id == domain_id)
@@ -196,7 +196,7 @@ async def _by_ids(db: Connection, table: sa.Table, ids: set[str]) -> list[Row]:
     found, some = [], sorted(ids)
     for start in range(0, len(some), users.FEW):
         part = some[start : start + users.FEW]
-        found += await rows.rows(db, sa.select(table).where(table.c.id.in_(part)))
+        found += await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(part)))
     return found
 
 
@@ -239,7 +239,7 @@ class Names:
         return body
 
 
-def shown(call: Call, one: Assignment, names: Names | None) -> dict[str, Any]:
+def shown(call: ApiRequest, one: Assignment, names: Names | None) -> dict[str, Any]:
     """An assignment as clients see it, with a link to the grant that it comes from."""
 
     def ref(kind: str, name: str) -> dict[str, Any]:

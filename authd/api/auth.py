@@ -14,18 +14,18 @@ from authd.catalog import render as catalog_render
 from authd.credential.delegation import refuse_other_tokens
 from authd.credential.trustees import with_trust
 from authd.login import mfa_rules
-from authd.login.auth_result import Proof, joined
+from authd.login.auth_result import AuthResult, joined
 from authd.login.methods import METHODS, Attempt, of_identity
 from authd.login.scope import Scope, scope_of
-from authd.service import Authority
+from authd.service import Service
 from authd.times import instant
 from authd.token import revocations, tokens
 from authd.views import Views
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, not_found, unauthorized
 from core.api.listing import collection
 from core.api.route import OWN, PUBLIC, Route
-from core.api.schema import Shape, anything, array, text
+from core.api.schema import ObjectSchema, any_value, array, text
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
 from core.auth.revocation import AUDIT
@@ -34,12 +34,12 @@ from core.errors import Refused
 
 RECEIPT_LIFE_US = 300_000_000
 RECEIPT = "Openstack-Auth-Receipt"
-LOGIN = Shape(
+LOGIN = ObjectSchema(
     {
-        "auth": Shape(
+        "auth": ObjectSchema(
             {
-                "identity": Shape({"methods": array(text(1, 64), most=16)}, ["methods"]),
-                "scope": anything,
+                "identity": ObjectSchema({"methods": array(text(1, 64), most=16)}, ["methods"]),
+                "scope": any_value,
             },
             ["identity"],
         )
@@ -51,7 +51,7 @@ LOGIN = Shape(
 class Auth:
     """Operations on tokens."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
         self._verifier = Authenticator(authority.env, authority.keyring, authority.revoked)
@@ -70,7 +70,7 @@ class Auth:
             Route("GET", "/v3/auth/system", OWN, self.system),
         ]
 
-    async def login(self, call: Call) -> Answer:
+    async def login(self, call: ApiRequest) -> ApiResponse:
         """Make a token of a proof and a scope."""
         auth = call.part("auth")
         scope = scope_of(auth.get("scope"))
@@ -81,7 +81,7 @@ class Auth:
             proof = await with_trust(self._authority, proof, scope.name.id or scope.name.name)
         return await issued(self._authority, call, proof, scope)
 
-    async def _prove(self, call: Call, identity: dict[str, Any]) -> Proof:
+    async def _prove(self, call: ApiRequest, identity: dict[str, Any]) -> AuthResult:
         """What a receipt and all methods show together. A passcode comes last: it is looked at beside another proof."""
         names = sorted(dict.fromkeys(identity["methods"]), key="totp".__eq__)
         if not names:
@@ -101,7 +101,7 @@ class Auth:
 
     # -- receipts: a log-in in several steps ------------------------------------------------------
 
-    async def _earlier(self, call: Call) -> Proof | None:
+    async def _earlier(self, call: ApiRequest) -> AuthResult | None:
         """What the receipt of a request shows, if there is one. Raises Fault 401 when it does not hold."""
         presented = call.request.header(RECEIPT)
         if presented is None:
@@ -116,7 +116,7 @@ class Auth:
         earlier = await of_identity(self._authority, receipt)
         return earlier._replace(methods=receipt.methods, expires_us=None)
 
-    def _receipt(self, proof: Proof) -> Answer:
+    def _receipt(self, proof: AuthResult) -> ApiResponse:
         """401 with a receipt for the methods that were shown.
 
         There is none for a proof that binds what it makes (a token, an application credential): a receipt would forget it.
@@ -148,11 +148,11 @@ class Auth:
             },
             "required_auth_methods": mfa_rules.missing(mfa_rules.rules_of(proof.user["options"])),
         }
-        return Answer(body, 401, ((RECEIPT, seal(key, nonce, identity, RECEIPT_PREFIX)),))
+        return ApiResponse(body, 401, ((RECEIPT, seal(key, nonce, identity, RECEIPT_PREFIX)),))
 
     # -- validation and revocation -----------------------------------------------------------------
 
-    def _subject(self, call: Call) -> Identity:
+    def _subject(self, call: ApiRequest) -> Identity:
         """The identity of X-Subject-Token. Raises Fault 400 or 404."""
         call.absence_is_open = True  # whoever holds a token may learn that it counts no more
         presented = call.request.header("x-subject-token")
@@ -163,7 +163,7 @@ class Auth:
         except Refused:
             raise not_found("token", "the subject token") from None
 
-    async def validate(self, call: Call) -> Answer:
+    async def validate(self, call: ApiRequest) -> ApiResponse:
         """Show the subject token."""
         subject = self._subject(call)
         call.allow(token={"user_id": subject.user_id})
@@ -176,9 +176,9 @@ class Auth:
                 shown = await tokens.shown(db, subject, with_catalog=with_catalog)
             body = msgspec.json.encode(shown)
             self._views.keep((token, with_catalog), body, began)
-        return Answer(body, headers=(("X-Subject-Token", token),))
+        return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
-    async def revoke(self, call: Call) -> None:
+    async def revoke(self, call: ApiRequest) -> None:
         """Revoke the subject token (and none that was made from it)."""
         subject = self._subject(call)
         call.allow(token={"user_id": subject.user_id})
@@ -190,27 +190,27 @@ class Auth:
 
     # -- what the caller may log in to ----------------------------------------------------------
 
-    async def catalog(self, call: Call) -> dict[str, Any]:
+    async def catalog(self, call: ApiRequest) -> dict[str, Any]:
         """The catalog of the caller's own token."""
         async with self._database.read() as db:
             found = await catalog_render.of(db, call.identity)
         return {"catalog": found, "links": {"self": call.url("v3", "auth", "catalog")}}
 
-    async def projects(self, call: Call) -> dict[str, Any]:
+    async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """Enabled projects on which the caller has a role."""
         async with self._database.read() as db:
             found = await reachable(db, call.identity.user_id, "project", groups_of(call.identity))
         shown = [row for row in found if row["enabled"]]
         return collection(call, "projects", shown, projects_api.shown)
 
-    async def domains(self, call: Call) -> dict[str, Any]:
+    async def domains(self, call: ApiRequest) -> dict[str, Any]:
         """Enabled domains on which the caller has a role."""
         async with self._database.read() as db:
             found = await reachable(db, call.identity.user_id, "domain", groups_of(call.identity))
         shown = [row for row in found if row["enabled"]]
         return collection(call, "domains", shown, domains_api.shown)
 
-    async def system(self, call: Call) -> dict[str, Any]:
+    async def system(self, call: ApiRequest) -> dict[str, Any]:
         """Whether the caller has a role on the whole system."""
         async with self._database.read() as db:
             found = await grants.effective(db, call.identity.user_id, "system", "system")
@@ -223,9 +223,11 @@ def groups_of(identity: Identity) -> tuple[str, ...]:
     return identity.federation[2] if identity.federation else ()
 
 
-async def issued(authority: Authority, call: Call, proof: Proof, scope: Scope) -> Answer:
+async def issued(
+    authority: Service, call: ApiRequest, proof: AuthResult, scope: Scope
+) -> ApiResponse:
     """The answer that hands out a new token."""
     async with authority.database.read() as db:
         identity = await tokens.identity_for(authority, db, proof, scope)
         body = await tokens.shown(db, identity, with_catalog=not call.query.flag("nocatalog"))
-    return Answer(body, 201, (("X-Subject-Token", tokens.sealed(authority, identity)),))
+    return ApiResponse(body, 201, (("X-Subject-Token", tokens.sealed(authority, identity)),))

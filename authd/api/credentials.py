@@ -10,12 +10,12 @@ from authd.credential import credentials
 from authd.credential.delegation import refuse_any
 from authd.identity import users
 from authd.resource import projects
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.schema import ID, Attributes, Shape, nullable, text
+from core.api.schema import ID, Attributes, ObjectSchema, nullable, text
 from core.cooperative_yield import in_turns
 from core.sql import rows
 from core.sql.rows import Row
@@ -26,11 +26,13 @@ ATTRIBUTES: Attributes = {
     "type": text(1, 255),
     "user_id": ID,
 }
-CREATE = Shape(
-    {"credential": Shape(ATTRIBUTES, ["blob", "type", "user_id"])}, ["credential"], more=False
+CREATE = ObjectSchema(
+    {"credential": ObjectSchema(ATTRIBUTES, ["blob", "type", "user_id"])},
+    ["credential"],
+    more=False,
 )
-UPDATE = Shape({"credential": Shape(ATTRIBUTES, least=1)}, ["credential"], more=False)
-EC2_CREATE = Shape({"tenant_id": ID}, ["tenant_id"])
+UPDATE = ObjectSchema({"credential": ObjectSchema(ATTRIBUTES, least=1)}, ["credential"], more=False)
+EC2_CREATE = ObjectSchema({"tenant_id": ID}, ["tenant_id"])
 COLUMNS = frozenset(ATTRIBUTES)
 UNSETTABLE = frozenset({"id", "links"})
 EC2 = credentials.EC2
@@ -38,12 +40,12 @@ ASKED_AT_ONCE = 50  # users of whom policy is asked before others have their tur
 OPENED_AT_ONCE = 100
 
 
-def may_use(call: Call, row: Row) -> bool:
+def may_use(call: ApiRequest, row: Row) -> bool:
     """Whether the caller may have a credential's secret: who reads the whole system does not thereby sign for others."""
     return call.may("identity:update_credential", credential={"user_id": row["user_id"]})
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A credential as clients see it; empty for those who may only know that it is there."""
     return {
         **row["extra"],
@@ -56,7 +58,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
     }
 
 
-def ec2_shown(call: Call, row: Row) -> dict[str, Any]:
+def ec2_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """An EC2 credential as the OS-EC2 operations show it."""
     blob = credentials.ec2_blob(row["blob"])
     access = blob["access"]
@@ -70,7 +72,7 @@ def ec2_shown(call: Call, row: Row) -> dict[str, Any]:
     }
 
 
-def check_project(call: Call, project_id: str | None) -> None:
+def check_project(call: ApiRequest, project_id: str | None) -> None:
     """A key is for the project that its maker is scoped to; only administrators choose. Raises Fault 403.
 
     Otherwise whoever holds a token for one project could make themselves a lasting key to another
@@ -83,7 +85,7 @@ def check_project(call: Call, project_id: str | None) -> None:
 class Credentials:
     """Operations on credentials."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
         self._vault = authority.vault
@@ -99,7 +101,7 @@ class Credentials:
             Route("DELETE", one, "identity:delete_credential", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the credentials that the caller may see."""
         call.allow(credential={"user_id": call.identity.user_id})
         refuse_any(call.identity)
@@ -118,7 +120,7 @@ class Credentials:
         ]
         return collection(call, "credentials", visible, shown)
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add a credential; the id of an EC2 credential follows from its access key."""
         given = call.part("credential")
         call.allow(credential={"user_id": given["user_id"]})
@@ -143,7 +145,7 @@ class Credentials:
             await credentials.create(db, self._vault, row)
         return {"credential": shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a credential."""
         async with self._database.read() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
@@ -151,7 +153,7 @@ class Credentials:
         refuse_any(call.identity)
         return {"credential": shown(call, row)}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a credential; its owner may not become somebody whom the caller could not act for."""
         given = call.part("credential")
         known, extra = rows.split_extra(given, COLUMNS)
@@ -185,7 +187,7 @@ class Credentials:
             if old.get(name) != new.get(name):
                 raise bad_request(f"{name} can not be updated for credential")
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a credential."""
         async with self._database.write() as db:
             row = await credentials.get(db, self._vault, call.variables["credential_id"])
@@ -197,7 +199,7 @@ class Credentials:
 class Ec2Credentials:
     """EC2 credentials of one user."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
         self._vault = authority.vault
@@ -213,7 +215,7 @@ class Ec2Credentials:
             Route("DELETE", one, "identity:ec2_delete_credential", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List them."""
         call.allow()
         refuse_any(call.identity)
@@ -223,7 +225,7 @@ class Ec2Credentials:
             found = await credentials.of_user(db, self._vault, user_id, EC2)
         return collection(call, "credentials", found, ec2_shown)
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Make an access key and a secret for the user in a project."""
         user_id, project_id = call.variables["user_id"], call.body["tenant_id"]
         call.allow(credential={"user_id": user_id})
@@ -248,7 +250,7 @@ class Ec2Credentials:
             await credentials.create(db, self._vault, row)
         return {"credential": ec2_shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show one, by its access key."""
         call.absence_is_open = True  # access keys are made at random, so nobody can probe them
         async with self._database.read() as db:
@@ -256,11 +258,11 @@ class Ec2Credentials:
         self._check(call, row)
         return {"credential": ec2_shown(call, row)}
 
-    def _check(self, call: Call, row: Row) -> None:
+    def _check(self, call: ApiRequest, row: Row) -> None:
         call.allow(credential={"user_id": row["user_id"]})
         refuse_any(call.identity)
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove one, by its access key."""
         call.absence_is_open = True  # access keys are made at random, so nobody can probe them
         async with self._database.write() as db:

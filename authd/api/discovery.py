@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.route import PUBLIC, Route
 
 UPDATED = "2020-04-07T00:00:00Z"
@@ -15,7 +15,7 @@ RELATION = "https://docs.openstack.org/api/openstack-identity/3/rel/"
 PARAMETER = "https://docs.openstack.org/api/openstack-identity/3/param/"
 
 
-def version(call: Call) -> dict[str, Any]:
+def version(call: ApiRequest) -> dict[str, Any]:
     """The one version there is."""
     return {
         "id": RELEASE,
@@ -39,20 +39,20 @@ class Discovery:
             Route("GET", "/v3", PUBLIC, self.v3),
         ]
 
-    async def versions(self, call: Call) -> Answer:
+    async def versions(self, call: ApiRequest) -> ApiResponse:
         """All versions (300 Multiple Choices), or the JSON home document."""
         if wants_home(call):
             return self._home("/v3")
         location = (("Location", call.url("v3") + "/"),)
-        return Answer({"versions": {"values": [version(call)]}}, 300, location)
+        return ApiResponse({"versions": {"values": [version(call)]}}, 300, location)
 
-    async def v3(self, call: Call) -> Answer:
+    async def v3(self, call: ApiRequest) -> ApiResponse:
         """Version 3, or the JSON home document."""
         if wants_home(call):
             return self._home("")
-        return Answer({"version": version(call)})
+        return ApiResponse({"version": version(call)})
 
-    def _home(self, prefix: str) -> Answer:
+    def _home(self, prefix: str) -> ApiResponse:
         resources = {
             relation: {
                 key: prefix + value if key.startswith("href") and isinstance(value, str) else value
@@ -60,10 +60,10 @@ class Discovery:
             }
             for relation, resource in self._resources.items()
         }
-        return Answer({"resources": resources}, 200, (("Content-Type", HOME_TYPE),))
+        return ApiResponse({"resources": resources}, 200, (("Content-Type", HOME_TYPE),))
 
 
-def wants_home(call: Call) -> bool:
+def wants_home(call: ApiRequest) -> bool:
     """The client prefers JSON home to plain JSON."""
     accept = call.request.header("accept") or ""
     kinds = [part.partition(";")[0].strip() for part in accept.split(",")]

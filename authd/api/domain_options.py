@@ -6,20 +6,20 @@ from typing import Any
 
 from authd.identity import domain_options
 from authd.resource import domains
-from authd.service import Authority
-from core.api.call import Answer, Call
+from authd.service import Service
+from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
-from core.api.schema import Shape, plain_object
+from core.api.schema import ObjectSchema, any_object
 from core.sql.database import Connection
 
-BODY = Shape({"config": plain_object}, ["config"], more=False)
+BODY = ObjectSchema({"config": any_object}, ["config"], more=False)
 COMPLIANCE = ("password_regex", "password_regex_description")
 
 
 class DomainOptions:
     """Operations on the configuration of domains."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -46,11 +46,11 @@ class DomainOptions:
             )
         return found
 
-    async def _domain_id(self, db: Connection, call: Call) -> str:
+    async def _domain_id(self, db: Connection, call: ApiRequest) -> str:
         call.allow()
         return str((await domains.get(db, call.variables["domain_id"]))["id"])
 
-    async def replace(self, call: Call) -> Answer:
+    async def replace(self, call: ApiRequest) -> ApiResponse:
         """Give a domain exactly these options."""
         async with self._database.write() as db:
             domain_id = await self._domain_id(db, call)
@@ -60,16 +60,16 @@ class DomainOptions:
             await domain_options.remove(db, domain_id)
             await domain_options.store(db, self._authority.vault, domain_id, given)
             shown = await domain_options.of(db, domain_id)
-        return Answer({"config": shown}, 200 if before else 201)
+        return ApiResponse({"config": shown}, 200 if before else 201)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a domain's options: all, a group's, or one."""
         async with self._database.read() as db:
             found = await domain_options.of(db, await self._domain_id(db, call))
         section, option = call.variables.get("group"), call.variables.get("option")
         return {"config": domain_options.part(found, section, option)}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change some of a domain's options: within what the path names."""
         section, option = call.variables.get("group"), call.variables.get("option")
         async with self._database.write() as db:
@@ -84,7 +84,7 @@ class DomainOptions:
             shown = await domain_options.of(db, domain_id)
         return {"config": shown}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Forget a domain's options: all, a group's, or one."""
         section, option = call.variables.get("group"), call.variables.get("option")
         async with self._database.write() as db:
@@ -93,13 +93,13 @@ class DomainOptions:
                 domain_options.part(await domain_options.of(db, domain_id), section, option)
             await domain_options.remove(db, domain_id, section, option)
 
-    async def default(self, call: Call) -> dict[str, Any]:
+    async def default(self, call: ApiRequest) -> dict[str, Any]:
         """Show the defaults: all, a group's, or one."""
         call.allow()
         section, option = call.variables.get("group"), call.variables.get("option")
         return {"config": domain_options.part(domain_options.DEFAULTS, section, option)}
 
-    async def compliance(self, call: Call) -> dict[str, Any]:
+    async def compliance(self, call: ApiRequest) -> dict[str, Any]:
         """Show what passwords must look like, which counts for all domains alike."""
         option = call.variables.get("option")
         async with self._database.read() as db:

@@ -6,8 +6,8 @@ from typing import Any
 
 from authd.api import immutable
 from authd.resource import domains, tags
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.listing import collection
 from core.api.route import Route
 from core.api.schema import (
@@ -15,7 +15,7 @@ from core.api.schema import (
     ID,
     SHORT_NAME,
     Attributes,
-    Shape,
+    ObjectSchema,
     array,
     boolean,
     nullable,
@@ -32,13 +32,13 @@ ATTRIBUTES: Attributes = {
     "tags": array(text(1, 255, pattern="[^,/]*"), most=80, unique=True),
     "explicit_domain_id": ID,
 }
-CREATE = Shape({"domain": Shape(ATTRIBUTES, ["name"])}, ["domain"], more=False)
-UPDATE = Shape({"domain": Shape(ATTRIBUTES, least=1)}, ["domain"], more=False)
+CREATE = ObjectSchema({"domain": ObjectSchema(ATTRIBUTES, ["name"])}, ["domain"], more=False)
+UPDATE = ObjectSchema({"domain": ObjectSchema(ATTRIBUTES, least=1)}, ["domain"], more=False)
 COLUMNS = frozenset({"name", "description", "enabled", "options"})
 UNSETTABLE = frozenset({"id", "links", "tags", "is_domain", "explicit_domain_id"})
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A domain as clients see it."""
     return {
         **row["extra"],
@@ -55,7 +55,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
 class Domains:
     """Operations on domains."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -70,7 +70,7 @@ class Domains:
             Route("DELETE", one, "identity:delete_domain", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List domains; a domain's reader sees their own."""
         own = call.identity.domain_id
         call.allow(domain={"id": own})
@@ -80,11 +80,11 @@ class Domains:
         if own:
             wanted["id"] = own
         async with self._database.read() as db:
-            found = await rows.matching(db, domains.TABLE, is_domain=True, **wanted)
+            found = await rows.filter_by(db, domains.TABLE, is_domain=True, **wanted)
             found = await tags.joined(db, found)
         return collection(call, "domains", found, shown, "name", "description")
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add a domain."""
         call.allow()
         given = call.part("domain")
@@ -103,7 +103,7 @@ class Domains:
             row["tags"] = await tags.of(db, row["id"])
         return {"domain": shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a domain."""
         async with self._database.read() as db:
             row = await domains.get(db, call.variables["domain_id"])
@@ -111,7 +111,7 @@ class Domains:
         call.allow(domain=row)
         return {"domain": shown(call, row)}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a domain."""
         given = call.part("domain")
         known, extra = rows.split_extra(given, COLUMNS)
@@ -132,7 +132,7 @@ class Domains:
             known["tags"] = await tags.of(db, row["id"])
         return {"domain": shown(call, {**row, **known})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a disabled domain and all it owns."""
         async with self._database.write() as db:
             row = await domains.get(db, call.variables["domain_id"])

@@ -9,17 +9,17 @@ from authd.api import projects as project_api
 from authd.catalog import endpoint_filters, endpoints
 from authd.catalog.endpoint_filters import ENDPOINT_LINKS, GROUP_LINKS, GROUPS
 from authd.resource import projects
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.fault import not_found
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.schema import NAME, Attributes, Shape, choice, nullable, text
+from core.api.schema import NAME, Attributes, ObjectSchema, choice, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-FILTERS = Shape(
+FILTERS = ObjectSchema(
     {
         "service_id": text(1, 64),
         "region_id": text(1, 255),
@@ -28,14 +28,18 @@ FILTERS = Shape(
     more=False,
 )
 ATTRIBUTES: Attributes = {"name": NAME, "description": nullable(text()), "filters": FILTERS}
-CREATE = Shape(
-    {"endpoint_group": Shape(ATTRIBUTES, ["name", "filters"])}, ["endpoint_group"], more=False
+CREATE = ObjectSchema(
+    {"endpoint_group": ObjectSchema(ATTRIBUTES, ["name", "filters"])},
+    ["endpoint_group"],
+    more=False,
 )
-UPDATE = Shape({"endpoint_group": Shape(ATTRIBUTES, least=1)}, ["endpoint_group"], more=False)
+UPDATE = ObjectSchema(
+    {"endpoint_group": ObjectSchema(ATTRIBUTES, least=1)}, ["endpoint_group"], more=False
+)
 TOP = "/v3/OS-EP-FILTER"
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """An endpoint group as clients see it."""
     own = call.url("v3", "OS-EP-FILTER", "endpoint_groups", row["id"])
     return {**row, "links": {"self": own}}
@@ -44,7 +48,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
 class EndpointGroups:
     """Operations on endpoint groups and the projects that have them."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -82,14 +86,14 @@ class EndpointGroups:
             ),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List endpoint groups."""
         call.allow()
         async with self._database.read() as db:
-            found = await rows.matching(db, GROUPS, **call.query.exact("name"))
+            found = await rows.filter_by(db, GROUPS, **call.query.exact("name"))
         return collection(call, "endpoint_groups", found, shown, "name")
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add an endpoint group."""
         call.allow()
         given = call.part("endpoint_group")
@@ -103,16 +107,16 @@ class EndpointGroups:
             await rows.insert(db, GROUPS, row)
         return {"endpoint_group": shown(call, row)}
 
-    async def _get(self, db: Connection, call: Call) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> Row:
         call.allow()
         return await endpoint_filters.get_group(db, call.variables["endpoint_group_id"])
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an endpoint group."""
         async with self._database.read() as db:
             return {"endpoint_group": shown(call, await self._get(db, call))}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change an endpoint group."""
         given = call.part("endpoint_group")
         changes = {name: given[name] for name in ATTRIBUTES if name in given}
@@ -121,37 +125,37 @@ class EndpointGroups:
             await rows.update(db, GROUPS, row["id"], changes)
         return {"endpoint_group": shown(call, {**row, **changes})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove an endpoint group."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             await rows.delete(db, GROUPS, GROUPS.c.id == row["id"])
 
-    async def projects(self, call: Call) -> dict[str, Any]:
+    async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """List the projects that have an endpoint group."""
         async with self._database.read() as db:
             row = await self._get(db, call)
             found = await endpoint_filters.projects_of(db, GROUP_LINKS, endpoint_group_id=row["id"])
         return collection(call, "projects", found, project_api.shown, "name")
 
-    async def endpoints(self, call: Call) -> dict[str, Any]:
+    async def endpoints(self, call: ApiRequest) -> dict[str, Any]:
         """List the endpoints in an endpoint group."""
         async with self._database.read() as db:
             found = await endpoint_filters.in_group(db, await self._get(db, call))
         return collection(call, "endpoints", found, endpoint_api.shown)
 
-    async def _pair(self, db: Connection, call: Call) -> dict[str, str]:
+    async def _pair(self, db: Connection, call: ApiRequest) -> dict[str, str]:
         """Endpoint group and project of a path. Raises Fault 404."""
         row = await self._get(db, call)
         project = await projects.get(db, call.variables["project_id"])
         return {"endpoint_group_id": row["id"], "project_id": project["id"]}
 
-    async def add(self, call: Call) -> None:
+    async def add(self, call: ApiRequest) -> None:
         """Give an endpoint group to a project."""
         async with self._database.write() as db:
             await endpoint_filters.link(db, GROUP_LINKS, **await self._pair(db, call))
 
-    async def check(self, call: Call) -> dict[str, Any]:
+    async def check(self, call: ApiRequest) -> dict[str, Any]:
         """Whether a project has an endpoint group."""
         async with self._database.read() as db:
             pair = await self._pair(db, call)
@@ -159,12 +163,12 @@ class EndpointGroups:
                 raise not_found("project association", "/".join(pair.values()))
         return {"project_endpoint_group": pair}
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """Take an endpoint group from a project."""
         async with self._database.write() as db:
             await endpoint_filters.unlink(db, GROUP_LINKS, **await self._pair(db, call))
 
-    async def of_project(self, call: Call) -> dict[str, Any]:
+    async def of_project(self, call: ApiRequest) -> dict[str, Any]:
         """List the endpoint groups of a project."""
         call.allow()
         async with self._database.read() as db:
@@ -176,7 +180,7 @@ class EndpointGroups:
 class ProjectEndpoints:
     """Operations on the association of a project with single endpoints."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
@@ -197,7 +201,7 @@ class ProjectEndpoints:
             ),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the endpoints of a project."""
         call.allow()
         async with self._database.read() as db:
@@ -205,30 +209,30 @@ class ProjectEndpoints:
             found = await endpoint_filters.endpoints_of(db, project["id"])
         return collection(call, "endpoints", found, endpoint_api.shown)
 
-    async def _pair(self, db: Connection, call: Call) -> dict[str, str]:
+    async def _pair(self, db: Connection, call: ApiRequest) -> dict[str, str]:
         call.allow()
         endpoint = await endpoints.get(db, call.variables["endpoint_id"])
         project = await projects.get(db, call.variables["project_id"])
         return {"endpoint_id": endpoint["id"], "project_id": project["id"]}
 
-    async def add(self, call: Call) -> None:
+    async def add(self, call: ApiRequest) -> None:
         """Let a project see an endpoint."""
         async with self._database.write() as db:
             await endpoint_filters.link(db, ENDPOINT_LINKS, **await self._pair(db, call))
 
-    async def check(self, call: Call) -> None:
+    async def check(self, call: ApiRequest) -> None:
         """Whether an endpoint is associated with a project."""
         async with self._database.read() as db:
             pair = await self._pair(db, call)
             if not await endpoint_filters.linked(db, ENDPOINT_LINKS, **pair):
                 raise not_found("project association", "/".join(pair.values()))
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """End an association."""
         async with self._database.write() as db:
             await endpoint_filters.unlink(db, ENDPOINT_LINKS, **await self._pair(db, call))
 
-    async def projects(self, call: Call) -> dict[str, Any]:
+    async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """List the projects that an endpoint is associated with."""
         call.allow()
         async with self._database.read() as db:

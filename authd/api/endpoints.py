@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from authd.catalog import endpoints, regions
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.schema import URL, Attributes, Shape, boolean, choice, nullable, text
+from core.api.schema import URL, Attributes, ObjectSchema, boolean, choice, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -24,15 +24,17 @@ ATTRIBUTES: Attributes = {
     "name": nullable(text(0, 255)),
     "description": nullable(text()),
 }
-CREATE = Shape(
-    {"endpoint": Shape(ATTRIBUTES, ["service_id", "interface", "url"])}, ["endpoint"], more=False
+CREATE = ObjectSchema(
+    {"endpoint": ObjectSchema(ATTRIBUTES, ["service_id", "interface", "url"])},
+    ["endpoint"],
+    more=False,
 )
-UPDATE = Shape({"endpoint": Shape(ATTRIBUTES, least=1)}, ["endpoint"], more=False)
+UPDATE = ObjectSchema({"endpoint": ObjectSchema(ATTRIBUTES, least=1)}, ["endpoint"], more=False)
 COLUMNS = frozenset({"service_id", "interface", "url", "region_id", "enabled"})
 UNSETTABLE = frozenset({"id", "links", "region"})
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """An endpoint as clients see it; `region` is what `region_id` was called before."""
     return {
         **row["extra"],
@@ -50,7 +52,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
 class Endpoints:
     """Operations on endpoints."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -65,15 +67,15 @@ class Endpoints:
             Route("DELETE", one, "identity:delete_endpoint", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List endpoints."""
         call.allow()
         wanted = call.query.exact("interface", "service_id", "region_id")
         async with self._database.read() as db:
-            found = await rows.matching(db, endpoints.TABLE, **wanted)
+            found = await rows.filter_by(db, endpoints.TABLE, **wanted)
         return collection(call, "endpoints", found, shown, "url")
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add an endpoint."""
         call.allow()
         given = call.part("endpoint")
@@ -102,14 +104,14 @@ class Endpoints:
             new = {"id": name, "description": "", "parent_region_id": None, "extra": {}}
             await regions.create(db, new)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an endpoint."""
         call.allow()
         async with self._database.read() as db:
             row = await endpoints.get(db, call.variables["endpoint_id"])
         return {"endpoint": shown(call, row)}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change an endpoint."""
         call.allow()
         given = call.part("endpoint")
@@ -125,7 +127,7 @@ class Endpoints:
             await rows.update(db, endpoints.TABLE, row["id"], known)
         return {"endpoint": shown(call, {**row, **known})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove an endpoint."""
         call.allow()
         async with self._database.write() as db:

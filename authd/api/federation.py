@@ -13,9 +13,9 @@ from authd.assignment.available_scopes import reachable
 from authd.federation import mapping, users
 from authd.login.scope import Scope
 from authd.resource import domains
-from authd.service import Authority
+from authd.service import Service
 from authd.token import revocations
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, conflict, not_found, unauthorized
 from core.api.listing import collection
 from core.api.route import OWN, PUBLIC, Route
@@ -24,7 +24,7 @@ from core.api.schema import (
     ID,
     URL,
     Attributes,
-    Shape,
+    ObjectSchema,
     array,
     boolean,
     integer,
@@ -47,25 +47,27 @@ IDP_ATTRIBUTES: Attributes = {
     "remote_ids": nullable(array(text(1, 255), most=100, unique=True)),
     "authorization_ttl": nullable(integer(0, MINUTES_MAX)),
 }
-IDP_BODY = Shape({IDP: Shape(IDP_ATTRIBUTES, more=False)}, [IDP], more=False)
+IDP_BODY = ObjectSchema({IDP: ObjectSchema(IDP_ATTRIBUTES, more=False)}, [IDP], more=False)
 MAPPING_ATTRIBUTES: Attributes = {
     "id": text(1, 64),
     "rules": mapping.RULES,
     "schema_version": nullable(text(1, 5)),
 }
-MAPPING_BODY = Shape(
-    {MAPPING: Shape(MAPPING_ATTRIBUTES, ["rules"], more=False)}, [MAPPING], more=False
+MAPPING_BODY = ObjectSchema(
+    {MAPPING: ObjectSchema(MAPPING_ATTRIBUTES, ["rules"], more=False)}, [MAPPING], more=False
 )
 PROTOCOL_ATTRIBUTES: Attributes = {
     "id": text(1, 64),
     "mapping_id": text(1, 64),
     "remote_id_attribute": nullable(text(1, 64)),
 }
-PROTOCOL_BODY = Shape(
-    {"protocol": Shape(PROTOCOL_ATTRIBUTES, ["mapping_id"], more=False)}, ["protocol"], more=False
+PROTOCOL_BODY = ObjectSchema(
+    {"protocol": ObjectSchema(PROTOCOL_ATTRIBUTES, ["mapping_id"], more=False)},
+    ["protocol"],
+    more=False,
 )
-PROTOCOL_CHANGE = Shape(
-    {"protocol": Shape(PROTOCOL_ATTRIBUTES, more=False, least=1)}, ["protocol"], more=False
+PROTOCOL_CHANGE = ObjectSchema(
+    {"protocol": ObjectSchema(PROTOCOL_ATTRIBUTES, more=False, least=1)}, ["protocol"], more=False
 )
 SERVICE_ATTRIBUTES: Attributes = {
     "id": text(1, 64),
@@ -75,33 +77,35 @@ SERVICE_ATTRIBUTES: Attributes = {
     "enabled": boolean,
     "relay_state_prefix": nullable(text(0, 256)),
 }
-SERVICE_BODY = Shape(
-    {SERVICE: Shape(SERVICE_ATTRIBUTES, ["auth_url", "sp_url"], more=False)}, [SERVICE], more=False
+SERVICE_BODY = ObjectSchema(
+    {SERVICE: ObjectSchema(SERVICE_ATTRIBUTES, ["auth_url", "sp_url"], more=False)},
+    [SERVICE],
+    more=False,
 )
-SERVICE_CHANGE = Shape(
-    {SERVICE: Shape(SERVICE_ATTRIBUTES, more=False, least=1)}, [SERVICE], more=False
+SERVICE_CHANGE = ObjectSchema(
+    {SERVICE: ObjectSchema(SERVICE_ATTRIBUTES, more=False, least=1)}, [SERVICE], more=False
 )
 RELAY_STATE = "ss:mem:"
 
 
-def idp_shown(call: Call, row: Row) -> dict[str, Any]:
+def idp_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """An identity provider as clients see it."""
     own = call.url("v3", "OS-FEDERATION", "identity_providers", row["id"])
     return {**row, "links": {"self": own, "protocols": f"{own}/protocols"}}
 
 
-def mapping_shown(call: Call, row: Row) -> dict[str, Any]:
+def mapping_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A mapping as clients see it."""
     return {**row, "links": {"self": call.url("v3", "OS-FEDERATION", "mappings", row["id"])}}
 
 
-def service_shown(call: Call, row: Row) -> dict[str, Any]:
+def service_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A service provider as clients see it."""
     own = call.url("v3", "OS-FEDERATION", "service_providers", row["id"])
     return {**row, "links": {"self": own}}
 
 
-def protocol_shown(call: Call, row: Row) -> dict[str, Any]:
+def protocol_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A protocol as clients see it."""
     provider = call.url("v3", "OS-FEDERATION", "identity_providers", row["idp_id"])
     return {
@@ -115,11 +119,11 @@ def protocol_shown(call: Call, row: Row) -> dict[str, Any]:
 class _Named:
     """What clients name themselves: PUT makes, PATCH changes."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
-    async def _one(self, call: Call, table: sa.Table, kind: str) -> Row:
+    async def _one(self, call: ApiRequest, table: sa.Table, kind: str) -> Row:
         name = call.variables[f"{kind}_id"]
         async with self._database.read() as db:
             row = await rows.by_id(db, table, name)
@@ -128,7 +132,7 @@ class _Named:
             raise not_found(kind.replace("_", " "), name)
         return row
 
-    async def _remove(self, call: Call, table: sa.Table, kind: str) -> None:
+    async def _remove(self, call: ApiRequest, table: sa.Table, kind: str) -> None:
         call.allow()
         name = call.variables[f"{kind}_id"]
         async with self._database.write() as db:
@@ -157,17 +161,17 @@ class IdentityProviders(_Named):
             Route("DELETE", protocol, "identity:delete_protocol", self.remove, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List identity providers."""
         call.allow()
         wanted: Row = dict(call.query.exact("id"))
         if "enabled" in call.query:
             wanted["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
-            found = await rows.matching(db, users.PROVIDERS, **wanted)
+            found = await rows.filter_by(db, users.PROVIDERS, **wanted)
         return collection(call, "identity_providers", found, idp_shown)
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add an identity provider; without a domain it gets one of its own."""
         call.allow()
         given = call.part(IDP)
@@ -198,15 +202,15 @@ class IdentityProviders(_Named):
         return domain_id
 
     async def _check_remote_ids(self, db: Connection, row: Row) -> None:
-        for other in await rows.matching(db, users.PROVIDERS):
+        for other in await rows.filter_by(db, users.PROVIDERS):
             if other["id"] != row["id"] and set(other["remote_ids"]) & set(row["remote_ids"]):
                 raise conflict("A remote id belongs to another identity provider.")
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an identity provider."""
         return {IDP: idp_shown(call, await self._one(call, users.PROVIDERS, "idp"))}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change an identity provider; disabling it ends the tokens that came through it."""
         call.allow()
         given = without_id(call.part(IDP))
@@ -231,27 +235,27 @@ class IdentityProviders(_Named):
     async def _revoke(self, db: Connection, name: str) -> None:
         await revocations.add(db, PROVIDER, name, self._authority.now_us())
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove an identity provider; tokens that came through it end."""
         await self._remove(call, users.PROVIDERS, "idp")
         async with self._database.write() as db:
             await self._revoke(db, call.variables["idp_id"])
 
-    async def list_protocols(self, call: Call) -> dict[str, Any]:
+    async def list_protocols(self, call: ApiRequest) -> dict[str, Any]:
         """List the protocols of an identity provider."""
         call.allow()
         async with self._database.read() as db:
-            found = await rows.matching(db, users.PROTOCOLS, idp_id=call.variables["idp_id"])
+            found = await rows.filter_by(db, users.PROTOCOLS, idp_id=call.variables["idp_id"])
         return collection(call, "protocols", found, protocol_shown)
 
-    async def _protocol(self, db: Connection, call: Call) -> Row:
+    async def _protocol(self, db: Connection, call: ApiRequest) -> Row:
         idp_id, name = call.variables["idp_id"], call.variables["protocol_id"]
-        found = await rows.matching(db, users.PROTOCOLS, idp_id=idp_id, id=name)
+        found = await rows.filter_by(db, users.PROTOCOLS, idp_id=idp_id, id=name)
         if not found:
             raise not_found("federation protocol", name)
         return found[0]
 
-    async def add(self, call: Call) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Add a protocol to an identity provider."""
         call.allow()
         given = call.part("protocol")
@@ -266,18 +270,18 @@ class IdentityProviders(_Named):
                 raise not_found("identity provider", row["idp_id"])
             await check_mapping(db, row["mapping_id"])
             known = {"idp_id": row["idp_id"], "id": row["id"]}
-            if await rows.matching(db, users.PROTOCOLS, **known):
+            if await rows.filter_by(db, users.PROTOCOLS, **known):
                 raise conflict(f"The protocol {row['id']} exists.")
             await rows.insert(db, users.PROTOCOLS, row)
         return {"protocol": protocol_shown(call, row)}
 
-    async def show_protocol(self, call: Call) -> dict[str, Any]:
+    async def show_protocol(self, call: ApiRequest) -> dict[str, Any]:
         """Show a protocol."""
         call.allow()
         async with self._database.read() as db:
             return {"protocol": protocol_shown(call, await self._protocol(db, call))}
 
-    async def change(self, call: Call) -> dict[str, Any]:
+    async def change(self, call: ApiRequest) -> dict[str, Any]:
         """Change a protocol."""
         call.allow()
         table = users.PROTOCOLS
@@ -290,7 +294,7 @@ class IdentityProviders(_Named):
             await db.execute(sa.update(table).where(where).values(given))
         return {"protocol": protocol_shown(call, {**row, **given})}
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """Remove a protocol."""
         call.allow()
         table = users.PROTOCOLS
@@ -313,14 +317,14 @@ class Mappings(_Named):
             Route("DELETE", one, "identity:delete_mapping", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List mappings."""
         call.allow()
         async with self._database.read() as db:
-            found = await rows.matching(db, users.MAPPINGS)
+            found = await rows.filter_by(db, users.MAPPINGS)
         return collection(call, "mappings", found, mapping_shown)
 
-    def _row(self, call: Call) -> Row:
+    def _row(self, call: ApiRequest) -> Row:
         given = call.part(MAPPING)
         mapping.check_rules(given["rules"])
         name = check_name(call.variables["mapping_id"])
@@ -330,7 +334,7 @@ class Mappings(_Named):
             "schema_version": given.get("schema_version") or "1.0",
         }
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add a mapping."""
         call.allow()
         row = self._row(call)
@@ -340,11 +344,11 @@ class Mappings(_Named):
             await rows.insert(db, users.MAPPINGS, row)
         return {MAPPING: mapping_shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a mapping."""
         return {MAPPING: mapping_shown(call, await self._one(call, users.MAPPINGS, MAPPING))}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace a mapping's rules."""
         await self._one(call, users.MAPPINGS, MAPPING)
         row = self._row(call)
@@ -352,7 +356,7 @@ class Mappings(_Named):
             await rows.update(db, users.MAPPINGS, row["id"], row)
         return {MAPPING: mapping_shown(call, row)}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a mapping."""
         await self._remove(call, users.MAPPINGS, MAPPING)
 
@@ -375,17 +379,17 @@ class ServiceProviders(_Named):
             Route("DELETE", one, rule("delete"), self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List service providers."""
         call.allow()
         wanted: Row = dict(call.query.exact("id"))
         if "enabled" in call.query:
             wanted["enabled"] = call.query.flag("enabled")
         async with self._database.read() as db:
-            found = await rows.matching(db, users.SERVICES, **wanted)
+            found = await rows.filter_by(db, users.SERVICES, **wanted)
         return collection(call, "service_providers", found, service_shown)
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add a service provider."""
         call.allow()
         given = call.part(SERVICE)
@@ -403,11 +407,11 @@ class ServiceProviders(_Named):
             await rows.insert(db, users.SERVICES, row)
         return {SERVICE: service_shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a service provider."""
         return {SERVICE: service_shown(call, await self._one(call, users.SERVICES, SERVICE))}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a service provider."""
         row = await self._one(call, users.SERVICES, SERVICE)
         given = without_id(call.part(SERVICE))
@@ -417,7 +421,7 @@ class ServiceProviders(_Named):
             await rows.update(db, users.SERVICES, row["id"], given)
         return {SERVICE: service_shown(call, {**row, **given})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a service provider."""
         await self._remove(call, users.SERVICES, SERVICE)
 
@@ -425,7 +429,7 @@ class ServiceProviders(_Named):
 class FederatedLogin:
     """Log-in with a provider's bearer token, and what such a caller may scope to."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
 
     def routes(self) -> list[Route]:
@@ -438,7 +442,7 @@ class FederatedLogin:
             Route("GET", f"{BASE}/domains", OWN, self.domains),
         ]
 
-    async def login(self, call: Call) -> Answer:
+    async def login(self, call: ApiRequest) -> ApiResponse:
         """An unscoped token for whoever the provider's token vouches for."""
         kind, _, token = (call.request.header("authorization") or "").partition(" ")
         if kind.lower() != "bearer" or not token.strip():
@@ -448,15 +452,15 @@ class FederatedLogin:
         proof = await users.prove(self._authority, idp_id, protocol_id, claims)
         return await issued(self._authority, call, proof, Scope("unscoped"))
 
-    async def projects(self, call: Call) -> dict[str, Any]:
+    async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """Projects that the caller may scope to."""
         return await self._reachable(call, "project")
 
-    async def domains(self, call: Call) -> dict[str, Any]:
+    async def domains(self, call: ApiRequest) -> dict[str, Any]:
         """Domains that the caller may scope to."""
         return await self._reachable(call, "domain")
 
-    async def _reachable(self, call: Call, kind: str) -> dict[str, Any]:
+    async def _reachable(self, call: ApiRequest, kind: str) -> dict[str, Any]:
         async with self._authority.database.read() as db:
             found = await reachable(db, call.identity.user_id, kind, groups_of(call.identity))
         shown = project_shown if kind == "project" else domain_shown

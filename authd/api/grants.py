@@ -13,8 +13,8 @@ from authd.assignment import grants, roles
 from authd.credential import application_credentials
 from authd.identity import groups, users
 from authd.resource import domains, projects
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.api.listing import collection
 from core.api.route import Handler, Route
@@ -42,7 +42,7 @@ class Subject(NamedTuple):
 class Grants:
     """Operations on grants. One method serves all combinations; the path says which it is."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -78,7 +78,7 @@ class Grants:
             route("DELETE", "revoke", self.revoke),
         ]
 
-    async def _subject(self, db: Connection, call: Call) -> Subject:
+    async def _subject(self, db: Connection, call: ApiRequest) -> Subject:
         """What a path names, when it is all there and the rule passes. Raises Fault 403 or 404."""
         names = call.variables
         seen: dict[str, Any] = {}
@@ -103,10 +103,10 @@ class Grants:
         call.allow(**seen)
         return Subject(actor, target, domain_id, role)
 
-    def _inherited(self, call: Call) -> bool:
+    def _inherited(self, call: ApiRequest) -> bool:
         return call.route.path.startswith("/v3/OS-INHERIT/")
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the roles that were given just here."""
         async with self._database.read() as db:
             subject = await self._subject(db, call)
@@ -115,7 +115,7 @@ class Grants:
             )
         return collection(call, "roles", found, role_api.shown, "name")
 
-    async def create(self, call: Call) -> None:
+    async def create(self, call: ApiRequest) -> None:
         """Give a role."""
         async with self._database.write() as db:
             subject = await self._subject(db, call)
@@ -128,7 +128,7 @@ class Grants:
                 inherited=self._inherited(call),
             )
 
-    async def check(self, call: Call) -> None:
+    async def check(self, call: ApiRequest) -> None:
         """Whether a role was given just here."""
         async with self._database.read() as db:
             subject = await self._subject(db, call)
@@ -140,7 +140,7 @@ class Grants:
                 inherited=self._inherited(call),
             )
 
-    async def revoke(self, call: Call) -> None:
+    async def revoke(self, call: ApiRequest) -> None:
         """Take a role away, and what a user had made of it."""
         now_us = self._authority.now_us()
         async with self._database.write() as db:

@@ -11,12 +11,12 @@ from authd.assignment import escalation
 from authd.credential import application_credentials
 from authd.identity import groups, users
 from authd.resource import domains
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.fault import bad_request, not_found
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.schema import DESCRIPTION, ID, NAME, SHORT_NAME, Attributes, Shape, nullable
+from core.api.schema import DESCRIPTION, ID, NAME, SHORT_NAME, Attributes, ObjectSchema, nullable
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -26,13 +26,15 @@ ATTRIBUTES: Attributes = {
     "description": nullable(DESCRIPTION),
     "domain_id": ID,
 }
-CREATE = Shape({"group": Shape(ATTRIBUTES, ["name"])}, ["group"], more=False)
-UPDATE = Shape({"group": Shape({**ATTRIBUTES, "name": NAME}, least=1)}, ["group"], more=False)
+CREATE = ObjectSchema({"group": ObjectSchema(ATTRIBUTES, ["name"])}, ["group"], more=False)
+UPDATE = ObjectSchema(
+    {"group": ObjectSchema({**ATTRIBUTES, "name": NAME}, least=1)}, ["group"], more=False
+)
 COLUMNS = frozenset({"name", "description"})
 UNSETTABLE = frozenset({"id", "links", "domain_id"})
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A group as clients see it."""
     return {
         **row["extra"],
@@ -44,7 +46,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
     }
 
 
-def membership_shown(call: Call, row: Row) -> dict[str, Any]:
+def membership_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A group in the list of a user's; memberships made through the API do not expire."""
     return {**shown(call, row), "membership_expires_at": None}
 
@@ -57,7 +59,7 @@ def policy_target(row: Row) -> dict[str, Any]:
 class Groups:
     """Operations on groups."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -79,7 +81,7 @@ class Groups:
             Route("GET", "/v3/users/{user_id}/groups", "identity:list_groups_for_user", self.of),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List groups; a domain's reader sees those of their domain."""
         own = call.identity.domain_id
         call.allow(group={"domain_id": own or None})
@@ -87,10 +89,10 @@ class Groups:
         if own:
             wanted["domain_id"] = own
         async with self._database.read() as db:
-            found = await rows.matching(db, groups.TABLE, **wanted)
+            found = await rows.filter_by(db, groups.TABLE, **wanted)
         return collection(call, "groups", found, shown, "name")
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add a group."""
         given = call.part("group")
         known, extra = rows.split_extra(given, COLUMNS)
@@ -107,14 +109,14 @@ class Groups:
             await groups.create(db, row)
         return {"group": shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a group."""
         async with self._database.read() as db:
             row = await groups.get(db, call.variables["group_id"])
         call.allow(group=policy_target(row))
         return {"group": shown(call, row)}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a group."""
         given = call.part("group")
         known, extra = rows.split_extra(given, COLUMNS)
@@ -131,7 +133,7 @@ class Groups:
             await groups.update(db, row, known)
         return {"group": shown(call, {**row, **known})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a group."""
         call.absence_is_open = True  # this one operation tells everybody, in Keystone too
         async with self._database.write() as db:
@@ -142,7 +144,7 @@ class Groups:
             await groups.delete(db, row, self._authority.now_us())
             await self._forget(db, members)
 
-    async def members(self, call: Call) -> dict[str, Any]:
+    async def members(self, call: ApiRequest) -> dict[str, Any]:
         """List who is in a group; a domain's reader sees the users of their domain."""
         async with self._database.read() as db:
             row = await groups.get(db, call.variables["group_id"])
@@ -159,7 +161,9 @@ class Groups:
             ]
         return collection(call, "users", found, user_api.shown, "name")
 
-    async def _both(self, db: Connection, call: Call, *, change: bool = False) -> tuple[str, str]:
+    async def _both(
+        self, db: Connection, call: ApiRequest, *, change: bool = False
+    ) -> tuple[str, str]:
         """Group and user of a path, which must be there and pass the rule; to change them, neither may be too powerful."""
         group = await groups.get(db, call.variables["group_id"])
         user = await users.get(db, call.variables["user_id"])
@@ -169,19 +173,19 @@ class Groups:
             await escalation.check_user(db, call, user)
         return group["id"], user["id"]
 
-    async def add(self, call: Call) -> None:
+    async def add(self, call: ApiRequest) -> None:
         """Put a user into a group."""
         async with self._database.write() as db:
             await groups.add(db, *await self._both(db, call, change=True))
 
-    async def check(self, call: Call) -> None:
+    async def check(self, call: ApiRequest) -> None:
         """Whether a user is in a group."""
         async with self._database.read() as db:
             group_id, user_id = await self._both(db, call)
             if not await groups.contains(db, group_id, user_id):
                 raise not_found("user in group", user_id)
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """Take a user out of a group."""
         async with self._database.write() as db:
             group_id, user_id = await self._both(db, call, change=True)
@@ -193,7 +197,7 @@ class Groups:
         for user_id in user_ids:
             await application_credentials.forget_unfounded(db, user_id, self._authority.now_us())
 
-    async def of(self, call: Call) -> dict[str, Any]:
+    async def of(self, call: ApiRequest) -> dict[str, Any]:
         """List the groups of a user."""
         async with self._database.read() as db:
             user = await users.get(db, call.variables["user_id"])

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from core.api.fault import forbidden
-from core.api.schema import Shape, boolean, nullable
+from core.api.schema import ObjectSchema, boolean, nullable
 from core.sql.rows import Row
 
-OPTIONS = Shape({"immutable": nullable(boolean)}, more=False)
+OPTIONS = ObjectSchema({"immutable": nullable(boolean)}, more=False)
 
 
 def check_update(kind: str, row: Row, changes: dict[str, Any]) -> None:

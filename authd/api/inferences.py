@@ -5,8 +5,8 @@ from __future__ import annotations
 from typing import Any
 
 from authd.assignment import roles
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.fault import not_found
 from core.api.route import Route
 from core.sql import rows
@@ -14,7 +14,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A role within an inference."""
     links = {"self": call.url("v3", "roles", row["id"])}
     return {"id": row["id"], "name": row["name"], "links": links}
@@ -23,7 +23,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
 class Inferences:
     """Operations on role inferences."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -42,7 +42,7 @@ class Inferences:
             ),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List what a role implies directly."""
         call.allow()
         async with self._database.read() as db:
@@ -57,26 +57,26 @@ class Inferences:
             "links": {"self": call.url("v3", "roles", prior["id"], "implies")},
         }
 
-    async def _pair(self, db: Connection, call: Call) -> tuple[Row, Row]:
+    async def _pair(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         call.allow()
         prior = await roles.get(db, call.variables["prior_role_id"])
         return prior, await roles.get(db, call.variables["implied_role_id"])
 
-    def _inference(self, call: Call, prior: Row, implied: Row) -> dict[str, Any]:
+    def _inference(self, call: ApiRequest, prior: Row, implied: Row) -> dict[str, Any]:
         own = call.url("v3", "roles", prior["id"], "implies", implied["id"])
         return {
             "role_inference": {"prior_role": shown(call, prior), "implies": shown(call, implied)},
             "links": {"self": own},
         }
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Make one role imply another."""
         async with self._database.write() as db:
             prior, implied = await self._pair(db, call)
             await roles.imply(db, prior, implied)
         return self._inference(call, prior, implied)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show one inference."""
         async with self._database.read() as db:
             prior, implied = await self._pair(db, call)
@@ -84,22 +84,22 @@ class Inferences:
                 raise not_found("role inference", f"{prior['id']} implies {implied['id']}")
         return self._inference(call, prior, implied)
 
-    async def check(self, call: Call) -> None:
+    async def check(self, call: ApiRequest) -> None:
         """Whether one role implies another."""
         await self.show(call)
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """End an inference."""
         async with self._database.write() as db:
             prior, implied = await self._pair(db, call)
             await roles.stop_implying(db, prior, implied, self._authority.now_us())
 
-    async def list_all(self, call: Call) -> dict[str, Any]:
+    async def list_all(self, call: ApiRequest) -> dict[str, Any]:
         """List every inference there is, by prior role."""
         call.allow()
         async with self._database.read() as db:
-            known = {row["id"]: row for row in await rows.matching(db, roles.TABLE)}
-            pairs = await rows.rows(db, roles.IMPLIED.select())
+            known = {row["id"]: row for row in await rows.filter_by(db, roles.TABLE)}
+            pairs = await rows.fetch_all(db, roles.IMPLIED.select())
         implied: dict[str, list[dict[str, Any]]] = {}
         for pair in sorted(pairs, key=lambda p: (p["prior_role_id"], p["implied_role_id"])):
             row = known[pair["implied_role_id"]]

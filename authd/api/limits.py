@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from authd.resource import limit_models, limits
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.schema import ID, Attributes, Shape, array, integer, nullable, text
+from core.api.schema import ID, Attributes, ObjectSchema, array, integer, nullable, text
 from core.auth.identity import Identity
 from core.sql import rows
 from core.sql.rows import Row
@@ -24,17 +24,19 @@ PLACE: Attributes = {
 }
 REGISTERED: Attributes = {**PLACE, "default_limit": LIMIT}
 NEEDED = ["service_id", "resource_name"]
-REGISTER = Shape(
+REGISTER = ObjectSchema(
     {
         "registered_limits": array(
-            Shape(REGISTERED, [*NEEDED, "default_limit"], more=False), least=1, most=1000
+            ObjectSchema(REGISTERED, [*NEEDED, "default_limit"], more=False), least=1, most=1000
         )
     },
     ["registered_limits"],
     more=False,
 )
-UPDATE_REGISTERED = Shape(
-    {"registered_limit": Shape(REGISTERED, more=False, least=1)}, ["registered_limit"], more=False
+UPDATE_REGISTERED = ObjectSchema(
+    {"registered_limit": ObjectSchema(REGISTERED, more=False, least=1)},
+    ["registered_limit"],
+    more=False,
 )
 OWNED: Attributes = {
     **PLACE,
@@ -42,14 +44,18 @@ OWNED: Attributes = {
     "project_id": nullable(ID),
     "domain_id": nullable(ID),
 }
-CREATE = Shape(
-    {"limits": array(Shape(OWNED, [*NEEDED, "resource_limit"], more=False), least=1, most=1000)},
+CREATE = ObjectSchema(
+    {
+        "limits": array(
+            ObjectSchema(OWNED, [*NEEDED, "resource_limit"], more=False), least=1, most=1000
+        )
+    },
     ["limits"],
     more=False,
 )
-UPDATE = Shape(
+UPDATE = ObjectSchema(
     {
-        "limit": Shape(
+        "limit": ObjectSchema(
             {"resource_limit": LIMIT, "description": nullable(text())}, more=False, least=1
         )
     },
@@ -58,7 +64,7 @@ UPDATE = Shape(
 )
 
 
-def registered_shown(call: Call, row: Row) -> dict[str, Any]:
+def registered_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A registered limit as clients see it."""
     return {
         **row,
@@ -67,7 +73,7 @@ def registered_shown(call: Call, row: Row) -> dict[str, Any]:
     }
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A limit as clients see it."""
     hidden = {"registered_limit_id", "project_domain_id"}
     return {
@@ -82,7 +88,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
 class RegisteredLimits:
     """Operations on registered limits."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -98,15 +104,15 @@ class RegisteredLimits:
             Route("DELETE", one, rule.format("delete"), self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List registered limits."""
         call.allow()
         wanted = call.query.exact("service_id", "region_id", "resource_name")
         async with self._database.read() as db:
-            found = await rows.matching(db, limits.REGISTERED, **wanted)
+            found = await rows.filter_by(db, limits.REGISTERED, **wanted)
         return collection(call, "registered_limits", found, registered_shown, "resource_name")
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Register limits, all or none."""
         call.allow()
         made = []
@@ -122,14 +128,14 @@ class RegisteredLimits:
                 made.append(registered_shown(call, row))
         return {"registered_limits": made}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a registered limit."""
         call.allow()
         async with self._database.read() as db:
             row = await limits.get_registered(db, call.variables["registered_limit_id"])
         return {"registered_limit": registered_shown(call, row)}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a registered limit."""
         call.allow()
         changes = dict(call.part("registered_limit"))
@@ -140,7 +146,7 @@ class RegisteredLimits:
             await limits.update_registered(db, row, changes)
         return {"registered_limit": registered_shown(call, {**row, **changes})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a registered limit."""
         call.allow()
         async with self._database.write() as db:
@@ -151,7 +157,7 @@ class RegisteredLimits:
 class Limits:
     """Operations on limits."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
         self._model = authority.settings.limit_model
@@ -168,7 +174,7 @@ class Limits:
             Route("DELETE", one, "identity:delete_limit", self.delete, 204),
         ]
 
-    async def model(self, call: Call) -> dict[str, Any]:
+    async def model(self, call: ApiRequest) -> dict[str, Any]:
         """Show how limits depend on each other."""
         call.allow()
         return {
@@ -178,7 +184,7 @@ class Limits:
             }
         }
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List limits: all for administrators and services, else those of the caller's scope."""
         call.allow()
         names = ("service_id", "region_id", "resource_name", "project_id", "domain_id")
@@ -192,7 +198,7 @@ class Limits:
             ]
         return collection(call, "limits", found, shown, "resource_name")
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add limits, all or none."""
         call.allow()
         made = []
@@ -212,7 +218,7 @@ class Limits:
                 made.append(shown(call, await limits.get(db, row["id"])))
         return {"limits": made}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a limit."""
         async with self._database.read() as db:
             row = await limits.get(db, call.variables["limit_id"])
@@ -224,7 +230,7 @@ class Limits:
         call.allow(limit=target)
         return {"limit": shown(call, row)}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a limit."""
         call.allow()
         changes = call.part("limit")
@@ -233,7 +239,7 @@ class Limits:
             await limits.update(db, row, changes, self._model)
         return {"limit": shown(call, {**row, **changes})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a limit."""
         call.allow()
         async with self._database.write() as db:

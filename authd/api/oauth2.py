@@ -13,9 +13,9 @@ from urllib.parse import parse_qsl, unquote
 
 from authd.login import methods
 from authd.login.scope import Scope
-from authd.service import Authority
+from authd.service import Service
 from authd.token import tokens
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault
 from core.api.route import PUBLIC, Route
 
@@ -24,23 +24,23 @@ CHALLENGE = ("WWW-Authenticate", 'Basic realm="identity"')
 FORM = "application/x-www-form-urlencoded"
 
 
-def refused(status: int, code: str, description: str) -> Answer:
+def refused(status: int, code: str, description: str) -> ApiResponse:
     """An error in OAuth's form."""
     headers = (*NO_STORE, CHALLENGE) if status == 401 else NO_STORE
-    return Answer({"error": code, "error_description": description}, status, headers)
+    return ApiResponse({"error": code, "error_description": description}, status, headers)
 
 
 class OAuth2:
     """The token endpoint."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
 
     def routes(self) -> list[Route]:
         """What is served."""
         return [Route("POST", "/v3/OS-OAUTH2/token", PUBLIC, self.token)]
 
-    async def token(self, call: Call) -> Answer:
+    async def token(self, call: ApiRequest) -> ApiResponse:
         """An access token for an application credential."""
         fields = form_of(call)
         if fields is None:
@@ -65,10 +65,10 @@ class OAuth2:
         lasts_s = (identity.expires_us - identity.issued_us) // 1_000_000
         token = tokens.sealed(self._authority, identity)
         body = {"access_token": token, "expires_in": lasts_s, "token_type": "Bearer"}
-        return Answer(body, 200, NO_STORE)
+        return ApiResponse(body, 200, NO_STORE)
 
 
-def form_of(call: Call) -> dict[str, str] | None:
+def form_of(call: ApiRequest) -> dict[str, str] | None:
     """The fields of a form, or None when it is none or names a field twice."""
     kind = (call.request.header("content-type") or "").partition(";")[0].strip().lower()
     if kind != FORM:

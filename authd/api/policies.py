@@ -7,19 +7,21 @@ from typing import Any
 from authd.api import endpoints as endpoint_api
 from authd.catalog import endpoints, policies, regions, services
 from authd.catalog.policies import Place
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.fault import not_found
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.schema import Attributes, Shape, text
+from core.api.schema import Attributes, ObjectSchema, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
 ATTRIBUTES: Attributes = {"blob": text(most=65_536), "type": text(1, 255)}
-CREATE = Shape({"policy": Shape(ATTRIBUTES, ["blob", "type"])}, ["policy"], more=False)
-UPDATE = Shape({"policy": Shape(ATTRIBUTES, least=1)}, ["policy"], more=False)
+CREATE = ObjectSchema(
+    {"policy": ObjectSchema(ATTRIBUTES, ["blob", "type"])}, ["policy"], more=False
+)
+UPDATE = ObjectSchema({"policy": ObjectSchema(ATTRIBUTES, least=1)}, ["policy"], more=False)
 COLUMNS = frozenset(ATTRIBUTES)
 UNSETTABLE = frozenset({"id", "links"})
 PLACES = {
@@ -29,7 +31,7 @@ PLACES = {
 }
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A policy as clients see it."""
     return {
         **row["extra"],
@@ -43,7 +45,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
 class Policies:
     """Operations on policies."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -58,14 +60,14 @@ class Policies:
             Route("DELETE", one, "identity:delete_policy", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List policies."""
         call.allow()
         async with self._database.read() as db:
-            found = await rows.matching(db, policies.TABLE, **call.query.exact("type"))
+            found = await rows.filter_by(db, policies.TABLE, **call.query.exact("type"))
         return collection(call, "policies", found, shown, "type")
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add a policy."""
         call.allow()
         known, extra = rows.split_extra(call.part("policy"), COLUMNS)
@@ -78,13 +80,13 @@ class Policies:
             await rows.insert(db, policies.TABLE, row)
         return {"policy": shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a policy."""
         call.allow()
         async with self._database.read() as db:
             return {"policy": shown(call, await policies.get(db, call.variables["policy_id"]))}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a policy."""
         call.allow()
         known, extra = rows.split_extra(call.part("policy"), COLUMNS)
@@ -95,7 +97,7 @@ class Policies:
             await rows.update(db, policies.TABLE, row["id"], known)
         return {"policy": shown(call, {**row, **known})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a policy."""
         call.allow()
         async with self._database.write() as db:
@@ -106,7 +108,7 @@ class Policies:
 class EndpointPolicies:
     """Operations on what policies are meant for."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._database = authority.database
 
     def routes(self) -> list[Route]:
@@ -132,7 +134,7 @@ class EndpointPolicies:
             ]
         return found
 
-    async def _place(self, db: Connection, call: Call) -> tuple[str, Place]:
+    async def _place(self, db: Connection, call: ApiRequest) -> tuple[str, Place]:
         """Policy and place of a path, all of it there. Raises Fault 404."""
         call.allow()
         row = await policies.get(db, call.variables["policy_id"])
@@ -146,22 +148,22 @@ class EndpointPolicies:
                 place[name] = (await get(db, call.variables[name]))["id"]
         return row["id"], place
 
-    async def link(self, call: Call) -> None:
+    async def link(self, call: ApiRequest) -> None:
         """Say what a policy is meant for."""
         async with self._database.write() as db:
             await policies.link(db, *await self._place(db, call))
 
-    async def check(self, call: Call) -> None:
+    async def check(self, call: ApiRequest) -> None:
         """Whether a policy is meant for something."""
         async with self._database.read() as db:
             await policies.check(db, *await self._place(db, call))
 
-    async def unlink(self, call: Call) -> None:
+    async def unlink(self, call: ApiRequest) -> None:
         """End it."""
         async with self._database.write() as db:
             await policies.unlink(db, *await self._place(db, call))
 
-    async def endpoints(self, call: Call) -> dict[str, Any]:
+    async def endpoints(self, call: ApiRequest) -> dict[str, Any]:
         """List the endpoints for which a policy counts."""
         call.allow()
         async with self._database.read() as db:
@@ -169,7 +171,7 @@ class EndpointPolicies:
             found = await policies.endpoints_of(db, row["id"])
         return collection(call, "endpoints", found, endpoint_api.shown)
 
-    async def policy(self, call: Call) -> dict[str, Any]:
+    async def policy(self, call: ApiRequest) -> dict[str, Any]:
         """Show the policy that counts for an endpoint."""
         call.allow()
         async with self._database.read() as db:

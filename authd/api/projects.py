@@ -7,8 +7,8 @@ from typing import Any
 from authd.api import immutable
 from authd.assignment import escalation
 from authd.resource import domains, projects, tags
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.fault import bad_request, forbidden
 from core.api.listing import collection
 from core.api.route import Route
@@ -17,7 +17,7 @@ from core.api.schema import (
     ID,
     SHORT_NAME,
     Attributes,
-    Shape,
+    ObjectSchema,
     array,
     boolean,
     nullable,
@@ -37,13 +37,13 @@ ATTRIBUTES: Attributes = {
     "options": immutable.OPTIONS,
     "tags": array(text(1, 255, pattern="[^,/]*"), most=80, unique=True),
 }
-CREATE = Shape({"project": Shape(ATTRIBUTES, ["name"])}, ["project"], more=False)
-UPDATE = Shape({"project": Shape(ATTRIBUTES, least=1)}, ["project"], more=False)
+CREATE = ObjectSchema({"project": ObjectSchema(ATTRIBUTES, ["name"])}, ["project"], more=False)
+UPDATE = ObjectSchema({"project": ObjectSchema(ATTRIBUTES, least=1)}, ["project"], more=False)
 COLUMNS = frozenset({"name", "description", "enabled", "options"})
 UNSETTABLE = frozenset({"id", "links", "tags", "is_domain", "domain_id", "parent_id", "parents"})
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A project as clients see it."""
     return {
         **row["extra"],
@@ -78,7 +78,7 @@ def own_domain(identity: Identity) -> str:
 class Projects:
     """Operations on projects."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -93,7 +93,7 @@ class Projects:
             Route("DELETE", one, "identity:delete_project", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List projects; a domain's reader sees those of their domain."""
         query, own = call.query, call.identity.domain_id
         call.allow(domain_id=own or None)
@@ -104,12 +104,12 @@ class Projects:
         if own:
             wanted["domain_id"] = own
         async with self._database.read() as db:
-            found = await tags.joined(db, await rows.matching(db, projects.TABLE, **wanted))
+            found = await tags.joined(db, await rows.filter_by(db, projects.TABLE, **wanted))
         filters = query.exact(*tags.FILTERS)
         found = [row for row in found if tags.fits(row["tags"], filters)]
         return collection(call, "projects", found, shown, "name", "description")
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add a project, or a domain when `is_domain` is set."""
         given = call.part("project")
         row = self._new_row(call, given)
@@ -123,7 +123,7 @@ class Projects:
             row["tags"] = await tags.of(db, row["id"])
         return {"project": shown(call, row)}
 
-    def _new_row(self, call: Call, given: dict[str, Any]) -> Row:
+    def _new_row(self, call: ApiRequest, given: dict[str, Any]) -> Row:
         known, extra = rows.split_extra(given, COLUMNS)
         is_domain = given.get("is_domain", False)
         domain_id = given.get("domain_id") or ""
@@ -144,7 +144,7 @@ class Projects:
             "extra": {name: extra[name] for name in extra if name not in UNSETTABLE},
         }
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a project, with its parents and subtree when asked."""
         async with self._database.read() as db:
             row = await projects.get(db, call.variables["project_id"])
@@ -167,7 +167,7 @@ class Projects:
                     body[field] = nested(row["id"], found, field)
         return {"project": body}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a project."""
         given = call.part("project")
         known, extra = rows.split_extra(given, COLUMNS)
@@ -193,7 +193,7 @@ class Projects:
             known["tags"] = await tags.of(db, row["id"])
         return {"project": shown(call, {**row, **known})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a project."""
         async with self._database.write() as db:
             row = await projects.get(db, call.variables["project_id"])

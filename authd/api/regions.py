@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from authd.catalog import regions
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.schema import Attributes, Shape, nullable, text
+from core.api.schema import Attributes, ObjectSchema, nullable, text
 from core.sql import rows
 from core.sql.rows import Row
 
@@ -19,13 +19,13 @@ ATTRIBUTES: Attributes = {
     "description": nullable(text()),
     "parent_region_id": nullable(text(0, 255)),
 }
-CREATE = Shape({"region": Shape(ATTRIBUTES)}, ["region"], more=False)
-UPDATE = Shape({"region": Shape(ATTRIBUTES, least=1)}, ["region"], more=False)
+CREATE = ObjectSchema({"region": ObjectSchema(ATTRIBUTES)}, ["region"], more=False)
+UPDATE = ObjectSchema({"region": ObjectSchema(ATTRIBUTES, least=1)}, ["region"], more=False)
 COLUMNS = frozenset({"description", "parent_region_id"})
 UNSETTABLE = frozenset({"id", "links"})
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A region as clients see it."""
     return {
         **row["extra"],
@@ -39,7 +39,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
 class Regions:
     """Operations on regions."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -55,14 +55,14 @@ class Regions:
             Route("DELETE", one, "identity:delete_region", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List regions."""
         call.allow()
         async with self._database.read() as db:
-            found = await rows.matching(db, regions.TABLE, **call.query.exact("parent_region_id"))
+            found = await rows.filter_by(db, regions.TABLE, **call.query.exact("parent_region_id"))
         return collection(call, "regions", found, shown)
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add a region, with an id of the client's choice or ours."""
         call.allow()
         given = call.part("region")
@@ -82,14 +82,14 @@ class Regions:
             await regions.create(db, row)
         return {"region": shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a region."""
         call.allow()
         async with self._database.read() as db:
             row = await regions.get(db, call.variables["region_id"])
         return {"region": shown(call, row)}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a region."""
         call.allow()
         given = call.part("region")
@@ -107,7 +107,7 @@ class Regions:
             await regions.update(db, row, known)
         return {"region": shown(call, {**row, **known})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a region."""
         call.allow()
         async with self._database.write() as db:

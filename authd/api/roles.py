@@ -7,12 +7,12 @@ from typing import Any
 from authd.api import immutable
 from authd.assignment import roles
 from authd.resource import domains
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.schema import DESCRIPTION, ID, NAME, Attributes, Shape, nullable
+from core.api.schema import DESCRIPTION, ID, NAME, Attributes, ObjectSchema, nullable
 from core.sql import rows
 from core.sql.rows import Row
 
@@ -22,13 +22,13 @@ ATTRIBUTES: Attributes = {
     "domain_id": nullable(ID),
     "options": immutable.OPTIONS,
 }
-CREATE = Shape({"role": Shape(ATTRIBUTES, ["name"])}, ["role"], more=False)
-UPDATE = Shape({"role": Shape(ATTRIBUTES, least=1)}, ["role"], more=False)
+CREATE = ObjectSchema({"role": ObjectSchema(ATTRIBUTES, ["name"])}, ["role"], more=False)
+UPDATE = ObjectSchema({"role": ObjectSchema(ATTRIBUTES, least=1)}, ["role"], more=False)
 COLUMNS = frozenset({"name", "description", "options"})
 UNSETTABLE = frozenset({"id", "links", "domain_id"})
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A role as clients see it."""
     return {
         **row["extra"],
@@ -41,7 +41,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
     }
 
 
-def allow(call: Call, row: Row) -> None:
+def allow(call: ApiRequest, row: Row) -> None:
     """Pass the route's rule, or its counterpart for roles of one domain."""
     rule = call.route.rule
     if row["domain_id"]:
@@ -52,7 +52,7 @@ def allow(call: Call, row: Row) -> None:
 class Roles:
     """Operations on roles."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -67,16 +67,16 @@ class Roles:
             Route("DELETE", one, "identity:delete_role", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List the roles of the whole cloud, or with `domain_id` those of a domain."""
         domain_id = call.query.get("domain_id") or ""
         allow(call, {"domain_id": domain_id})
         wanted = call.query.exact("name")
         async with self._database.read() as db:
-            found = await rows.matching(db, roles.TABLE, domain_id=domain_id, **wanted)
+            found = await rows.filter_by(db, roles.TABLE, domain_id=domain_id, **wanted)
         return collection(call, "roles", found, shown, "name")
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add a role."""
         given = call.part("role")
         known, extra = rows.split_extra(given, COLUMNS)
@@ -95,7 +95,7 @@ class Roles:
             await roles.create(db, row)
         return {"role": shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a role."""
         call.absence_is_open = True
         async with self._database.read() as db:
@@ -103,7 +103,7 @@ class Roles:
         allow(call, row)
         return {"role": shown(call, row)}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a role."""
         call.absence_is_open = (
             True  # a rule cannot be chosen before the role is known: global or domain's
@@ -123,7 +123,7 @@ class Roles:
             await roles.update(db, row, known, self._authority.now_us())
         return {"role": shown(call, {**row, **known})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a role."""
         call.absence_is_open = True
         async with self._database.write() as db:

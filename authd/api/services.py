@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from authd.catalog import services
-from authd.service import Authority
-from core.api.call import Call
+from authd.service import Service
+from core.api.call import ApiRequest
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.schema import Attributes, Shape, boolean, nullable, text
+from core.api.schema import Attributes, ObjectSchema, boolean, nullable, text
 from core.sql import rows
 from core.sql.rows import Row
 
@@ -19,13 +19,13 @@ ATTRIBUTES: Attributes = {
     "description": nullable(text()),
     "enabled": boolean,
 }
-CREATE = Shape({"service": Shape(ATTRIBUTES, ["type"])}, ["service"], more=False)
-UPDATE = Shape({"service": Shape(ATTRIBUTES, least=1)}, ["service"], more=False)
+CREATE = ObjectSchema({"service": ObjectSchema(ATTRIBUTES, ["type"])}, ["service"], more=False)
+UPDATE = ObjectSchema({"service": ObjectSchema(ATTRIBUTES, least=1)}, ["service"], more=False)
 COLUMNS = frozenset({"type", "enabled"})
 UNSETTABLE = frozenset({"id", "links"})
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A service as clients see it."""
     return {
         "name": "",
@@ -40,7 +40,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
 class Services:
     """Operations on services."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -55,18 +55,18 @@ class Services:
             Route("DELETE", one, "identity:delete_service", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List services."""
         call.allow()
         wanted = call.query.exact("type")
         name = call.query.get("name")
         async with self._database.read() as db:
-            found = await rows.matching(db, services.TABLE, **wanted)
+            found = await rows.filter_by(db, services.TABLE, **wanted)
         if name is not None:
             found = [row for row in found if row["extra"].get("name", "") == name]
         return collection(call, "services", found, shown, "type")
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add a service."""
         call.allow()
         known, extra = rows.split_extra(call.part("service"), COLUMNS)
@@ -80,14 +80,14 @@ class Services:
             await rows.insert(db, services.TABLE, row)
         return {"service": shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a service."""
         call.allow()
         async with self._database.read() as db:
             row = await services.get(db, call.variables["service_id"])
         return {"service": shown(call, row)}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a service."""
         call.allow()
         known, extra = rows.split_extra(call.part("service"), COLUMNS)
@@ -98,7 +98,7 @@ class Services:
             await rows.update(db, services.TABLE, row["id"], known)
         return {"service": shown(call, {**row, **known})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a service and its endpoints."""
         call.allow()
         async with self._database.write() as db:

@@ -11,27 +11,27 @@ import binascii
 from typing import Any
 
 from authd.credential.access_keys import signer_of
-from authd.service import Authority
+from authd.service import Service
 from authd.token import tokens
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, unauthorized
 from core.api.route import Route
-from core.api.schema import Shape, plain_object, text
+from core.api.schema import ObjectSchema, any_object, text
 from core.auth import ec2_signature
-from core.auth.ec2_signature import Described
+from core.auth.ec2_signature import SignedRequest
 from core.auth.identity import Identity
 from core.errors import Refused
 
-S3 = Shape(
+S3 = ObjectSchema(
     {
-        "credentials": Shape(
+        "credentials": ObjectSchema(
             {"access": text(1, 255), "token": text(1, 65536), "signature": text(1, 512)},
             ["access", "token", "signature"],
         )
     },
     ["credentials"],
 )
-REQUEST = Shape(
+REQUEST = ObjectSchema(
     {
         "access": text(1, 255),
         "signature": text(1, 512),
@@ -39,18 +39,18 @@ REQUEST = Shape(
         "verb": text(0, 16),
         "path": text(0, 8192),
         "body_hash": text(0, 128),
-        "params": plain_object,
-        "headers": plain_object,
+        "params": any_object,
+        "headers": any_object,
     },
     ["access", "signature"],
 )
-EC2 = Shape({"ec2Credentials": REQUEST, "credentials": REQUEST}, least=1)
+EC2 = ObjectSchema({"ec2Credentials": REQUEST, "credentials": REQUEST}, least=1)
 
 
 class Signatures:
     """Verification of signatures for services."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
 
     def routes(self) -> list[Route]:
@@ -60,7 +60,7 @@ class Signatures:
             Route("POST", "/v3/ec2tokens", "identity:ec2tokens_validate", self.ec2, 200, EC2),
         ]
 
-    async def s3(self, call: Call) -> dict[str, Any]:
+    async def s3(self, call: ApiRequest) -> dict[str, Any]:
         """Who signed an S3 request, given its string to sign."""
         call.allow()
         given = call.part("credentials")
@@ -75,7 +75,7 @@ class Signatures:
             raise unauthorized() from None
         return await self._shown(call, identity)
 
-    async def ec2(self, call: Call) -> Answer:
+    async def ec2(self, call: ApiRequest) -> ApiResponse:
         """A token for whoever signed an EC2 request."""
         call.allow()
         given = call.body.get("ec2Credentials") or call.body.get("credentials")
@@ -90,7 +90,7 @@ class Signatures:
         body = await self._shown(call, identity)
         assert identity is not None, "the signature of an unknown key never verifies"
         token = tokens.sealed(self._authority, identity)
-        return Answer(body, headers=(("X-Subject-Token", token),))
+        return ApiResponse(body, headers=(("X-Subject-Token", token),))
 
     async def _signer(self, access: str) -> tuple[str, Identity | None]:
         """Secret and identity of a key; an unknown one has a secret that nobody knows."""
@@ -99,20 +99,20 @@ class Signatures:
             return self._authority.env.random_bytes(16).hex(), None
         return found
 
-    async def _shown(self, call: Call, identity: Identity | None) -> dict[str, Any]:
+    async def _shown(self, call: ApiRequest, identity: Identity | None) -> dict[str, Any]:
         if identity is None:
             raise unauthorized()
         async with self._authority.database.read() as db:
             return await tokens.shown(db, identity, with_catalog=not call.query.flag("nocatalog"))
 
 
-def described(given: dict[str, Any]) -> Described:
+def described(given: dict[str, Any]) -> SignedRequest:
     """The request in a body. Raises Fault 400."""
     params, headers = given.get("params", {}), given.get("headers", {})
     for one in (params, headers):
         if not all(isinstance(value, str | int) for value in one.values()):
             raise bad_request("Expecting to find strings in params and headers.")
-    return Described(
+    return SignedRequest(
         given["access"],
         given["signature"],
         given.get("host", ""),

@@ -12,18 +12,28 @@ from authd.credential import redelegation, trusts
 from authd.credential.delegation import refuse_for_trusts, refuse_other_trusts
 from authd.identity import users
 from authd.resource import projects
-from authd.service import Authority
+from authd.service import Service
 from authd.times import instant_or_none
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import forbidden, not_found
 from core.api.listing import collection
 from core.api.route import Route
-from core.api.schema import ID, NAME, Attributes, Shape, array, boolean, integer, nullable, text
+from core.api.schema import (
+    ID,
+    NAME,
+    Attributes,
+    ObjectSchema,
+    array,
+    boolean,
+    integer,
+    nullable,
+    text,
+)
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-ROLE = Shape({"id": ID, "name": NAME}, more=False, least=1)
+ROLE = ObjectSchema({"id": ID, "name": NAME}, more=False, least=1)
 ATTRIBUTES: Attributes = {
     "trustor_user_id": text(1, 64),
     "trustee_user_id": text(1, 64),
@@ -35,8 +45,8 @@ ATTRIBUTES: Attributes = {
     "redelegation_count": nullable(integer(0, 2**31 - 1)),
     "roles": array(ROLE, most=200),
 }
-CREATE = Shape(
-    {"trust": Shape(ATTRIBUTES, ["trustor_user_id", "trustee_user_id", "impersonation"])},
+CREATE = ObjectSchema(
+    {"trust": ObjectSchema(ATTRIBUTES, ["trustor_user_id", "trustee_user_id", "impersonation"])},
     ["trust"],
     more=False,
 )
@@ -46,7 +56,7 @@ UNSETTABLE = frozenset(
 )
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A trust as lists show it."""
     return {
         **row["extra"],
@@ -67,7 +77,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
 class Trusts:
     """Operations on trusts."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -83,7 +93,7 @@ class Trusts:
             Route("GET", f"{one}/roles/{{role_id}}", "identity:get_role_for_trust", self.role),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List trusts: all of them, or those of a trustor or trustee."""
         wanted = call.query.exact("trustor_user_id", "trustee_user_id")
         if "trustor_user_id" in wanted:
@@ -94,10 +104,10 @@ class Trusts:
             call.allow()
         refuse_for_trusts(call.identity)
         async with self._database.read() as db:
-            found = await rows.matching(db, trusts.TABLE, **wanted)
+            found = await rows.filter_by(db, trusts.TABLE, **wanted)
         return collection(call, "trusts", found, shown)
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Make a trust: the caller lends some of their roles, or passes on a trust they act by."""
         given, identity = call.part("trust"), call.identity
         call.allow(trust={"trustor_user_id": given["trustor_user_id"]})
@@ -157,7 +167,7 @@ class Trusts:
         if missing:
             raise not_found("role", ", ".join(sorted(missing)))
 
-    async def _whole(self, db: Connection, call: Call, row: Row) -> dict[str, Any]:
+    async def _whole(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         """A trust with its roles."""
         found = await trusts.roles_of(db, row["id"])
         own = call.url("v3", "OS-TRUST", "trusts", row["id"], "roles")
@@ -167,7 +177,7 @@ class Trusts:
             "roles_links": {"self": own, "next": None, "previous": None},
         }
 
-    async def _get(self, db: Connection, call: Call) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> Row:
         call.absence_is_open = True  # a trust that was used up answers 404 to its trustee
         row = await trusts.get(db, call.variables["trust_id"], self._authority.now_us())
         seen = {name: row[name] for name in ("trustor_user_id", "trustee_user_id")}
@@ -175,26 +185,26 @@ class Trusts:
         refuse_for_trusts(call.identity)
         return row
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a trust."""
         async with self._database.read() as db:
             return {"trust": await self._whole(db, call, await self._get(db, call))}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a trust and all that come from it."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             refuse_other_trusts(call.identity, row["redelegated_trust_id"])
             await trusts.delete(db, row["id"], self._authority.now_us())
 
-    async def roles(self, call: Call) -> dict[str, Any]:
+    async def roles(self, call: ApiRequest) -> dict[str, Any]:
         """List the roles that a trust lends."""
         async with self._database.read() as db:
             row = await self._get(db, call)
             found = await trusts.roles_of(db, row["id"])
         return collection(call, "roles", found, role_api.shown)
 
-    async def role(self, call: Call) -> dict[str, Any]:
+    async def role(self, call: ApiRequest) -> dict[str, Any]:
         """Show one of the roles that a trust lends."""
         role_id = call.variables["role_id"]
         async with self._database.read() as db:

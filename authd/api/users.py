@@ -14,11 +14,11 @@ from authd.credential import trusts
 from authd.credential.delegation import refuse_any
 from authd.identity import password_rules, users
 from authd.login import logins
-from authd.login.known_addresses import Asker, asker_of
+from authd.login.known_addresses import LoginSource, asker_of
 from authd.resource import domains, projects, tags
-from authd.service import Authority
+from authd.service import Service
 from authd.times import instant_or_none, parsed
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import bad_request, unauthorized
 from core.api.listing import collection
 from core.api.query import Query
@@ -27,11 +27,11 @@ from core.api.schema import (
     ID,
     NAME,
     Attributes,
-    Shape,
+    ObjectSchema,
+    any_object,
     array,
     boolean,
     nullable,
-    plain_object,
     text,
 )
 from core.sql import rows
@@ -39,7 +39,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 
 PASSWORD_CHARS_MAX = 4096
-OPTIONS = Shape(
+OPTIONS = ObjectSchema(
     {
         "ignore_change_password_upon_first_use": nullable(boolean),
         "ignore_password_expiry": nullable(boolean),
@@ -58,17 +58,18 @@ ATTRIBUTES: Attributes = {
     "description": nullable(text()),
     "enabled": boolean,
     "password": nullable(text(0, PASSWORD_CHARS_MAX)),
-    "federated": array(plain_object),
+    "federated": array(any_object),
     "options": OPTIONS,
 }
-CREATE = Shape({"user": Shape(ATTRIBUTES, ["name"])}, ["user"], more=False)
-UPDATE = Shape({"user": Shape(ATTRIBUTES, least=1)}, ["user"], more=False)
-CHECK = Shape(
-    {"user": Shape({"password": text(0, PASSWORD_CHARS_MAX)}, ["password"], more=False)}, ["user"]
+CREATE = ObjectSchema({"user": ObjectSchema(ATTRIBUTES, ["name"])}, ["user"], more=False)
+UPDATE = ObjectSchema({"user": ObjectSchema(ATTRIBUTES, least=1)}, ["user"], more=False)
+CHECK = ObjectSchema(
+    {"user": ObjectSchema({"password": text(0, PASSWORD_CHARS_MAX)}, ["password"], more=False)},
+    ["user"],
 )
-CHANGE = Shape(
+CHANGE = ObjectSchema(
     {
-        "user": Shape(
+        "user": ObjectSchema(
             {
                 "original_password": text(0, PASSWORD_CHARS_MAX),
                 "password": text(0, PASSWORD_CHARS_MAX),
@@ -83,7 +84,7 @@ COLUMNS = frozenset({"name", "enabled", "default_project_id", "options"})
 UNSETTABLE = frozenset({"id", "links", "password", "domain_id", "password_expires_at", "federated"})
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A user as clients see it; never with anything of a password but its expiry."""
     body = {
         **row["extra"],
@@ -103,7 +104,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
 class Users:
     """Operations on users."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
         self._database = authority.database
 
@@ -129,7 +130,7 @@ class Users:
             Route("GET", f"{one}/projects", "identity:list_user_projects", self.projects),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """List users; a domain's reader sees those of their domain."""
         own = call.identity.domain_id
         call.allow(domain_id=own or None)
@@ -139,13 +140,13 @@ class Users:
         if own:
             wanted["domain_id"] = own
         async with self._database.read() as db:
-            found = await rows.matching(db, users.TABLE, **wanted)
+            found = await rows.filter_by(db, users.TABLE, **wanted)
             found = await users.with_expiry(db, found)
         expiry = expiry_filter(call.query)
         found = [row for row in found if expiry(row["expires_us"])]
         return collection(call, "users", found, shown, "name")
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add a user."""
         given = call.part("user")
         domain_id = given.get("domain_id") or own_domain(call.identity)
@@ -175,7 +176,7 @@ class Users:
                 await self._set_password(db, row, hashed)
         return {"user": shown(call, row)}
 
-    async def _hash(self, call: Call, given: dict[str, Any]) -> str | None:
+    async def _hash(self, call: ApiRequest, given: dict[str, Any]) -> str | None:
         password = given.get("password")
         if password is None:
             return None
@@ -183,19 +184,19 @@ class Users:
         asker = asker_of(call.request.peer, call.identity.user_id)
         return await self._authority.hasher.hash(password, asker)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a user."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         call.allow(user=policy_target(row))
         return {"user": shown(call, row)}
 
-    async def _get(self, db: Connection, call: Call) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> Row:
         row = await users.get(db, call.variables["user_id"])
         password = await users.current_password(db, row["id"])
         return {**row, "expires_us": password["expires_us"] if password else None}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change a user."""
         given = call.part("user")
         known, extra = rows.split_extra(given, COLUMNS)
@@ -220,7 +221,7 @@ class Users:
                 await self._set_password(db, row, hashed)
         return {"user": shown(call, row)}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a user."""
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -228,7 +229,7 @@ class Users:
             await escalation.check_user(db, call, row)
             await users.delete(db, row, self._authority.now_us())
 
-    async def change_password(self, call: Call) -> None:
+    async def change_password(self, call: ApiRequest) -> None:
         """A user's own change of password, with the old one as proof; no token is needed."""
         given = call.part("user")
         user_id = call.variables["user_id"]
@@ -254,7 +255,7 @@ class Users:
                 raise unauthorized()  # somebody was quicker: what was proved counts no more
             await self._set_password(db, await users.get(db, user_id), hashed, self_service=True)
 
-    async def check_password(self, call: Call) -> dict[str, Any]:
+    async def check_password(self, call: ApiRequest) -> dict[str, Any]:
         """Whether a password that a machine of the cloud has kept would log in: "right", "wrong", "expired" or "disabled". Nothing is counted."""
         call.allow()
         async with self._database.read() as db:
@@ -288,7 +289,7 @@ class Users:
             kept=settings.unique_last_password_count,
         )
 
-    async def _check_history(self, asker: Asker, password: str) -> None:
+    async def _check_history(self, asker: LoginSource, password: str) -> None:
         """Refuse one of the last passwords. Raises Fault 400."""
         settings = self._authority.settings
         async with self._database.read() as db:
@@ -297,7 +298,7 @@ class Users:
             if await self._authority.hasher.verify(password, old["hash"], asker):
                 raise password_rules.used_before(settings)
 
-    async def revoke(self, call: Call) -> None:
+    async def revoke(self, call: ApiRequest) -> None:
         """Revoke every token of a user."""
         async with self._database.write() as db:
             row = await users.get(db, call.variables["user_id"])
@@ -306,7 +307,7 @@ class Users:
                 refuse_any(call.identity)  # who acts for a user ends no session of theirs
             await trusts.revoke_of_user(db, row["id"], self._authority.now_us())
 
-    async def projects(self, call: Call) -> dict[str, Any]:
+    async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """List the projects on which a user has a role."""
         wanted: Row = dict(call.query.exact("name", "domain_id"))
         if "enabled" in call.query:

@@ -24,7 +24,7 @@ class Assignment(NamedTuple):
     via_role: str = ""  # the role that was granted and implies this one
 
 
-class World(NamedTuple):
+class AssignmentGraph(NamedTuple):
     """What the effective list is made with."""
 
     members: Mapping[str, Iterable[str]]  # user ids by group id
@@ -33,7 +33,7 @@ class World(NamedTuple):
     domain_roles: frozenset[str]  # ids of roles that are in no token
 
 
-def effective(granted: Iterable[Assignment], world: World) -> list[Assignment]:
+def effective(granted: Iterable[Assignment], world: AssignmentGraph) -> list[Assignment]:
     """Every role that takes effect, each once for each way in which it comes."""
     found: dict[Assignment, None] = {}
     for grant in granted:
@@ -44,7 +44,7 @@ def effective(granted: Iterable[Assignment], world: World) -> list[Assignment]:
     return list(found)
 
 
-def _placed(grant: Assignment, world: World) -> Iterator[Assignment]:
+def _placed(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
     if not grant.inherited:
         yield grant
         return
@@ -57,7 +57,7 @@ def _placed(grant: Assignment, world: World) -> Iterator[Assignment]:
         )
 
 
-def _persons(grant: Assignment, world: World) -> Iterator[Assignment]:
+def _persons(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
     if grant.actor == "user":
         yield grant
         return
@@ -65,7 +65,7 @@ def _persons(grant: Assignment, world: World) -> Iterator[Assignment]:
         yield grant._replace(actor="user", actor_id=user_id, via_group=grant.actor_id)
 
 
-def _roles(grant: Assignment, world: World) -> Iterator[Assignment]:
+def _roles(grant: Assignment, world: AssignmentGraph) -> Iterator[Assignment]:
     seen, level = {grant.role_id}, [grant.role_id]
     if grant.role_id not in world.domain_roles:
         yield grant

@@ -25,14 +25,14 @@ async def reachable(
     """
     columns = TABLE.c.target, TABLE.c.target_id, TABLE.c.inherited, TABLE.c.role_id
     mine = grants.is_actor(user_id, tuple(groups))
-    granted = await rows.rows(db, sa.select(*columns).where(mine).distinct())
+    granted = await rows.fetch_all(db, sa.select(*columns).where(mine).distinct())
     counting = await _counting(db, {one["role_id"] for one in granted})
     granted = [one for one in granted if one["role_id"] in counting]
     direct = {
         one["target_id"] for one in granted if one["target"] == target and not one["inherited"]
     }
     wanted = sa.select(projects.TABLE).where(projects.TABLE.c.id.in_(direct))
-    found = await rows.rows(db, wanted) if direct else []
+    found = await rows.fetch_all(db, wanted) if direct else []
     if target == "project":
         above = {(one["target"], one["target_id"]) for one in granted if one["inherited"]}
         for kind, name in sorted(above):
@@ -42,7 +42,9 @@ async def reachable(
 
 async def _counting(db: Connection, role_ids: Collection[str]) -> set[str]:
     """Those roles that count anywhere: a domain's own do so only through what they imply."""
-    found = await rows.rows(db, sa.select(role).where(role.c.id.in_(role_ids))) if role_ids else []
+    found = (
+        await rows.fetch_all(db, sa.select(role).where(role.c.id.in_(role_ids))) if role_ids else []
+    )
     return {
         row["id"]
         for row in found
@@ -53,6 +55,6 @@ async def _counting(db: Connection, role_ids: Collection[str]) -> set[str]:
 async def _below(db: Connection, kind: str, name: str) -> list[Row]:
     """All projects of a domain, or below a project."""
     if kind == "domain":
-        return await rows.matching(db, projects.TABLE, domain_id=name)
+        return await rows.filter_by(db, projects.TABLE, domain_id=name)
     row = await rows.by_id(db, projects.TABLE, name)
     return [] if row is None else await projects.subtree(db, row)

@@ -14,7 +14,7 @@ import sqlalchemy as sa
 from authd.assignment import grants
 from authd.resource import projects
 from authd.tables import role, trust
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import forbidden
 from core.sql import rows
 from core.sql.database import Connection
@@ -36,29 +36,29 @@ LENT = (
 )
 
 
-async def check_user(db: Connection, call: Call, user: Row) -> None:
+async def check_user(db: Connection, call: ApiRequest, user: Row) -> None:
     """Refuse to change a user who can do more than the caller may give. Raises Fault 403."""
-    granted = await rows.rows(db, GRANTED.where(grants.is_actor(user["id"])).distinct())
+    granted = await rows.fetch_all(db, GRANTED.where(grants.is_actor(user["id"])).distinct())
     mine = (trust.trust.c.trustee_user_id == user["id"]) & trust.trust.c.project_id.is_not(None)
-    lent = await rows.rows(db, LENT.where(mine).distinct())
+    lent = await rows.fetch_all(db, LENT.where(mine).distinct())
     await _check(db, call, {"user": {"domain_id": user["domain_id"]}}, granted + lent)
 
 
-async def check_group(db: Connection, call: Call, group: Row) -> None:
+async def check_group(db: Connection, call: ApiRequest, group: Row) -> None:
     """Refuse to change a group whose members can do more than the caller may give. Raises Fault 403."""
     own = (grants.TABLE.c.actor == "group") & (grants.TABLE.c.actor_id == group["id"])
-    granted = await rows.rows(db, GRANTED.where(own).distinct())
+    granted = await rows.fetch_all(db, GRANTED.where(own).distinct())
     await _check(db, call, {"group": {"domain_id": group["domain_id"]}}, granted)
 
 
-async def check_project(db: Connection, call: Call, project: Row) -> None:
+async def check_project(db: Connection, call: ApiRequest, project: Row) -> None:
     """Refuse to close a project on which somebody can do more than the caller may give. Raises Fault 403."""
     here = (grants.TABLE.c.target == "project") & (grants.TABLE.c.target_id == project["id"])
-    granted = await rows.rows(db, GRANTED.where(here).distinct())
+    granted = await rows.fetch_all(db, GRANTED.where(here).distinct())
     await _check(db, call, {"user": {"domain_id": project["domain_id"]}}, granted)
 
 
-async def _check(db: Connection, call: Call, holder: dict[str, Any], held: list[Row]) -> None:
+async def _check(db: Connection, call: ApiRequest, holder: dict[str, Any], held: list[Row]) -> None:
     if call.may("admin_required"):
         return
     for power in held:

@@ -47,7 +47,7 @@ async def grant(
 ) -> None:
     """Give a role, unless it is given."""
     row = _row(actor, target, role_id, inherited=inherited)
-    if await rows.first(db, sa.select(TABLE).where(*_conditions(row))) is None:
+    if await rows.fetch_one(db, sa.select(TABLE).where(*_conditions(row))) is None:
         await rows.insert(db, TABLE, row)
 
 
@@ -56,7 +56,7 @@ async def check(
 ) -> None:
     """Raises Fault 404 unless the role is given."""
     row = _row(actor, target, role_id, inherited=inherited)
-    if await rows.first(db, sa.select(TABLE).where(*_conditions(row))) is None:
+    if await rows.fetch_one(db, sa.select(TABLE).where(*_conditions(row))) is None:
         raise not_found("role assignment", f"{role_id} of {actor[0]} {actor[1]}")
 
 
@@ -70,7 +70,7 @@ async def given(db: Connection, actor: Actor, target: Target, *, inherited: bool
         .where(*conditions)
         .order_by(role.role.c.id)
     )
-    return await rows.rows(db, statement)
+    return await rows.fetch_all(db, statement)
 
 
 async def revoke(
@@ -98,7 +98,7 @@ async def users_of(db: Connection, actor: Actor) -> list[str]:
     if actor[0] == "user":
         return [actor[1]]
     statement = sa.select(MEMBERSHIP.c.user_id).where(MEMBERSHIP.c.group_id == actor[1])
-    return [row["user_id"] for row in await rows.rows(db, statement)]
+    return [row["user_id"] for row in await rows.fetch_all(db, statement)]
 
 
 def is_actor(user_id: str, group_ids: Collection[str] = ()) -> sa.ColumnElement[bool]:
@@ -149,7 +149,7 @@ async def effective(
         .join(TABLE, TABLE.c.role_id == role.role.c.id)
         .where(is_actor(user_id, group_ids), await reaches(db, target, target_id))
     )
-    direct = {row["id"]: row for row in await rows.rows(db, statement)}
+    direct = {row["id"]: row for row in await rows.fetch_all(db, statement)}
     return await with_implied(db, direct)
 
 
@@ -161,7 +161,7 @@ async def with_implied(db: Connection, found: dict[str, Row]) -> list[Row]:
         statement = sa.select(implied.c.prior_role_id, role.role).join(
             role.role, implied.c.implied_role_id == role.role.c.id
         )
-        for row in await rows.rows(db, statement):
+        for row in await rows.fetch_all(db, statement):
             implies.setdefault(row.pop("prior_role_id"), []).append(row)
     level = list(found)
     while level:

@@ -29,7 +29,7 @@ async def get(db: Connection, role_id: str) -> Row:
 
 async def named(db: Connection, domain_id: str, name: str) -> Row | None:
     """The role of this name; `domain_id` is "" for those of the whole cloud."""
-    found = await rows.matching(db, TABLE, domain_id=domain_id, name=name)
+    found = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
     return found[0] if found else None
 
 
@@ -71,7 +71,7 @@ async def implied_by(db: Connection, prior_id: str) -> list[Row]:
         .where(IMPLIED.c.prior_role_id == prior_id)
         .order_by(TABLE.c.id)
     )
-    return await rows.rows(db, statement)
+    return await rows.fetch_all(db, statement)
 
 
 async def imply(db: Connection, prior: Row, implied: Row) -> None:
@@ -92,7 +92,9 @@ async def closure(db: Connection, role_id: str) -> set[str]:
     """Ids of a role and of all that it implies."""
     found, level = {role_id}, [role_id]
     while level:
-        below = await rows.rows(db, sa.select(IMPLIED).where(IMPLIED.c.prior_role_id.in_(level)))
+        below = await rows.fetch_all(
+            db, sa.select(IMPLIED).where(IMPLIED.c.prior_role_id.in_(level))
+        )
         level = [row["implied_role_id"] for row in below if row["implied_role_id"] not in found]
         found.update(level)
     return found

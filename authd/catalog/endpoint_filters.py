@@ -25,7 +25,7 @@ async def get_group(db: Connection, group_id: str) -> Row:
 
 async def in_group(db: Connection, group: Row) -> list[Row]:
     """The endpoints that have all the attributes that a group asks for."""
-    return await rows.matching(db, catalog.endpoint, **group["filters"])
+    return await rows.filter_by(db, catalog.endpoint, **group["filters"])
 
 
 def _link(table: sa.Table, values: dict[str, str]) -> list[sa.ColumnElement[bool]]:
@@ -35,7 +35,7 @@ def _link(table: sa.Table, values: dict[str, str]) -> list[sa.ColumnElement[bool
 async def linked(db: Connection, table: sa.Table, **values: str) -> bool:
     """A project and an endpoint (or endpoint group) are associated."""
     statement = sa.select(table).where(*_link(table, values))
-    return await rows.first(db, statement) is not None
+    return await rows.fetch_one(db, statement) is not None
 
 
 async def link(db: Connection, table: sa.Table, **values: str) -> None:
@@ -59,7 +59,7 @@ async def groups_of(db: Connection, project_id: str) -> list[Row]:
         .where(GROUP_LINKS.c.project_id == project_id)
         .order_by(GROUPS.c.id)
     )
-    return await rows.rows(db, statement)
+    return await rows.fetch_all(db, statement)
 
 
 async def endpoints_of(db: Connection, project_id: str) -> list[Row]:
@@ -70,7 +70,7 @@ async def endpoints_of(db: Connection, project_id: str) -> list[Row]:
         .join(ENDPOINT_LINKS, ENDPOINT_LINKS.c.endpoint_id == table.c.id)
         .where(ENDPOINT_LINKS.c.project_id == project_id)
     )
-    found = {row["id"]: row for row in await rows.rows(db, statement)}
+    found = {row["id"]: row for row in await rows.fetch_all(db, statement)}
     for group in await groups_of(db, project_id):
         found |= {row["id"]: row for row in await in_group(db, group)}
     return [found[name] for name in sorted(found)]
@@ -85,10 +85,10 @@ async def projects_of(db: Connection, table: sa.Table, **values: str) -> list[Ro
         .where(*_link(table, values))
         .order_by(projects.c.id)
     )
-    return await rows.rows(db, statement)
+    return await rows.fetch_all(db, statement)
 
 
 async def visible(db: Connection, project_id: str) -> list[Row]:
     """The endpoints of a project's catalog: all of them unless it has associations of its own."""
     found = await endpoints_of(db, project_id) if project_id else []
-    return found or await rows.matching(db, catalog.endpoint)
+    return found or await rows.filter_by(db, catalog.endpoint)

@@ -38,7 +38,7 @@ async def link(db: Connection, policy_id: str, place: Place) -> None:
 async def check(db: Connection, policy_id: str, place: Place) -> None:
     """Raises Fault 404 unless the policy is meant for the place."""
     statement = sa.select(LINKS).where(*_at(place), LINKS.c.policy_id == policy_id)
-    if await rows.first(db, statement) is None:
+    if await rows.fetch_one(db, statement) is None:
         raise not_found("policy association", policy_id)
 
 
@@ -52,7 +52,7 @@ async def endpoints_of(db: Connection, policy_id: str) -> list[Row]:
     """The endpoints for which a policy counts, the most specific association deciding."""
     return [
         endpoint
-        for endpoint in await rows.matching(db, catalog.endpoint)
+        for endpoint in await rows.filter_by(db, catalog.endpoint)
         if await of_endpoint(db, endpoint) == policy_id
     ]
 
@@ -67,7 +67,7 @@ async def of_endpoint(db: Connection, endpoint: Row) -> str | None:
         region_id = region["parent_region_id"] if region else None
     places.append({"endpoint_id": "", "service_id": service_id, "region_id": ""})
     for place in places:
-        found = await rows.first(db, sa.select(LINKS.c.policy_id).where(*_at(place)))
+        found = await rows.fetch_one(db, sa.select(LINKS.c.policy_id).where(*_at(place)))
         if found is not None:
             return str(found["policy_id"])
     return None

@@ -47,7 +47,7 @@ async def below(db: Connection, region_id: str) -> list[str]:
     found, level = [region_id], [region_id]
     while level:
         statement = sa.select(TABLE.c.id).where(TABLE.c.parent_region_id.in_(level))
-        level = [row["id"] for row in await rows.rows(db, statement) if row["id"] not in found]
+        level = [row["id"] for row in await rows.fetch_all(db, statement) if row["id"] not in found]
         found += level
     return found
 
@@ -58,7 +58,7 @@ async def delete(db: Connection, row: Row) -> None:
     endpoint, registered = catalog.endpoint, limit.registered_limit
     for table in (endpoint, registered):
         used = sa.select(table.c.id).where(table.c.region_id.in_(ids))
-        if await rows.first(db, used) is not None:
+        if await rows.fetch_one(db, used) is not None:
             raise forbidden(
                 f"Unable to delete region {row['id']} because it or its child regions have associated"
                 " endpoints or limits."

@@ -42,7 +42,7 @@ async def of(db: Connection, identity: Identity) -> list[dict[str, Any]]:
             "name": row["extra"].get("name", ""),
             "endpoints": endpoints.get(row["id"], []),
         }
-        for row in await rows.matching(db, catalog.service, enabled=True)
+        for row in await rows.filter_by(db, catalog.service, enabled=True)
     ]
 
 

@@ -21,10 +21,10 @@ async def get(db: Connection, service_id: str) -> Row:
 
 async def delete(db: Connection, row: Row) -> None:
     """Remove a service with its endpoints. Raises Fault 403 while limits are registered for it."""
-    if await rows.matching(db, limit.registered_limit, service_id=row["id"]):
+    if await rows.filter_by(db, limit.registered_limit, service_id=row["id"]):
         raise forbidden(f"Unable to delete service {row['id']}: limits are registered for it.")
     links = policy.policy_association
-    for endpoint in await rows.matching(db, catalog.endpoint, service_id=row["id"]):
+    for endpoint in await rows.filter_by(db, catalog.endpoint, service_id=row["id"]):
         await rows.delete(db, links, links.c.endpoint_id == endpoint["id"])
     await rows.delete(db, links, links.c.service_id == row["id"])
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])

@@ -12,9 +12,9 @@ from authd.accounts import members, numbers, policies, sessions
 from authd.accounts.sessions import Session
 from authd.credential import credentials, trusts
 from authd.login import methods
-from authd.login.auth_result import Proof
+from authd.login.auth_result import AuthResult
 from authd.login.scope import Name, Scope
-from authd.service import TOKEN_LIFE_S, Authority
+from authd.service import TOKEN_LIFE_S, Service
 from authd.tables.application_credential import application_credential
 from authd.tables.project import project
 from authd.token import tokens
@@ -29,7 +29,7 @@ INACTIVE = "Inactive"
 STATUS = "status"  # in a credential's `extra`; what is not inactive is active
 
 
-async def signer_of(authority: Authority, access: str) -> tuple[str, Identity] | None:
+async def signer_of(authority: Service, access: str) -> tuple[str, Identity] | None:
     """The secret of an access key and the identity it signs for, or None when it signs for nobody.
 
     Its rights are those of its user on its project now, and no more than those of the trust or application
@@ -42,7 +42,7 @@ async def signer_of(authority: Authority, access: str) -> tuple[str, Identity] |
         user = await methods.find_user(db, Name(id=found["user_id"]))
         if user is None:
             return None
-        proof = Proof(user, ("ec2credential",))
+        proof = AuthResult(user, ("ec2credential",))
         if found["application_credential_id"]:
             row = await rows.by_id(db, application_credential, found["application_credential_id"])
             now_us = authority.now_us()
@@ -64,7 +64,7 @@ async def signer_of(authority: Authority, access: str) -> tuple[str, Identity] |
     return found["secret"], msgspec.structs.replace(identity, access_key=access)
 
 
-async def holder_of(authority: Authority, access: str, token: str = "") -> KeyReply | None:
+async def holder_of(authority: Service, access: str, token: str = "") -> KeyReply | None:
     """The secret of an access key with its session token, and who signs with it; None when it signs for nobody.
 
     A session that is over is answered with its end (`ends_us`), so that its user can be told.
@@ -80,7 +80,7 @@ async def holder_of(authority: Authority, access: str, token: str = "") -> KeyRe
     return msgspec.structs.replace(parent, secret=session.secret, ends_us=session.ends_us)
 
 
-async def _of_key(authority: Authority, access: str) -> KeyReply | None:
+async def _of_key(authority: Service, access: str) -> KeyReply | None:
     async with authority.database.read() as db:
         found = await credentials.get_ec2(db, authority.vault, access)
         if found is None or not found["project_id"] or found[STATUS] == INACTIVE:
@@ -102,7 +102,7 @@ async def _of_key(authority: Authority, access: str) -> KeyReply | None:
     return None if person is None else KeyReply(*person, account_number=number)
 
 
-async def _of_role(authority: Authority, session: Session, parent: KeyReply) -> KeyReply | None:
+async def _of_role(authority: Service, session: Session, parent: KeyReply) -> KeyReply | None:
     async with authority.database.read() as db:
         role = await rows.by_id(db, members.TABLE, session.role_id)
         if role is None:
@@ -123,9 +123,7 @@ async def _of_role(authority: Authority, session: Session, parent: KeyReply) -> 
     )
 
 
-async def _identity(
-    authority: Authority, db: Connection, member: Row, name: str
-) -> Identity | None:
+async def _identity(authority: Service, db: Connection, member: Row, name: str) -> Identity | None:
     """Who has no role at all in their project; None while nobody can use that."""
     home = await rows.by_id(db, project, member["project_id"])
     if home is None or not home["enabled"]:

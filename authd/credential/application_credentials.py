@@ -39,7 +39,7 @@ async def get(db: Connection, credential_id: str) -> Row:
 
 async def named(db: Connection, user_id: str, name: str) -> Row | None:
     """The application credential of this name that a user has."""
-    found = await rows.matching(db, TABLE, user_id=user_id, name=name)
+    found = await rows.filter_by(db, TABLE, user_id=user_id, name=name)
     return found[0] if found else None
 
 
@@ -51,7 +51,7 @@ async def roles_of(db: Connection, credential_id: str) -> list[Row]:
         .where(ROLES.c.credential_id == credential_id)
         .order_by(role.role.c.id)
     )
-    return await rows.rows(db, statement)
+    return await rows.fetch_all(db, statement)
 
 
 async def rules_of(db: Connection, credential_id: str) -> list[Row]:
@@ -62,7 +62,7 @@ async def rules_of(db: Connection, credential_id: str) -> list[Row]:
         .where(RULE_LINKS.c.credential_id == credential_id)
         .order_by(RULE_LINKS.c.position, *(RULES.c[name] for name in RULE_PARTS))
     )
-    return await rows.rows(db, statement)
+    return await rows.fetch_all(db, statement)
 
 
 async def create(
@@ -124,7 +124,7 @@ async def _check_rules_below(db: Connection, row: Row, maker: Row) -> None:
 
 async def _rule_ids(db: Connection, user_id: str, rules: Sequence[dict[str, Any]]) -> list[str]:
     """Ids of access rules of the user, each once: those they have, and new ones. Raises Fault 403, 404."""
-    held = await rows.matching(db, RULES, user_id=user_id)
+    held = await rows.filter_by(db, RULES, user_id=user_id)
     own = {row["id"] for row in held}
     known = {tuple(row[name] for name in RULE_PARTS): row["id"] for row in held}
     found: dict[str, None] = {}
@@ -159,7 +159,7 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
 
 async def forget_unfounded(db: Connection, user_id: str, now_us: int) -> None:
     """Remove those of a user that hold a role which the user has lost on the project."""
-    for row in await rows.matching(db, TABLE, user_id=user_id):
+    for row in await rows.filter_by(db, TABLE, user_id=user_id):
         held = await grants.effective(db, user_id, "project", row["project_id"])
         wanted = {one["id"] for one in await roles_of(db, row["id"])}
         if not wanted <= {one["id"] for one in held}:
@@ -177,7 +177,7 @@ async def get_rule(db: Connection, user_id: str, rule_id: str) -> Row:
 async def delete_rule(db: Connection, row: Row) -> None:
     """Remove an access rule. Raises Fault 403 while a credential has it."""
     statement = sa.select(RULE_LINKS).where(RULE_LINKS.c.access_rule_id == row["id"])
-    if await rows.first(db, statement) is not None:
+    if await rows.fetch_one(db, statement) is not None:
         raise forbidden(
             f"Can't delete access rule {row['id']}: it is used by an application credential."
         )

@@ -62,7 +62,7 @@ def opened(vault: Vault, row: Row) -> Row:
 
 async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
     """What signs with an access key: `access`, `secret`, `user_id`, `project_id`, `status` and the delegation it was made by."""
-    found = await rows.matching(db, TABLE, lookup=ec2_id(access))
+    found = await rows.filter_by(db, TABLE, lookup=ec2_id(access))
     if not found:
         return None
     row = opened(vault, found[0])
@@ -82,7 +82,7 @@ async def get_ec2(db: Connection, vault: Vault, access: str) -> Row | None:
 
 async def of_user(db: Connection, vault: Vault, user_id: str, kind: str) -> list[Row]:
     """The credentials of one type that a user has (`ec2`, `totp`, …), in clear."""
-    found = await rows.matching(db, TABLE, user_id=user_id, type=kind)
+    found = await rows.filter_by(db, TABLE, user_id=user_id, type=kind)
     return [opened(vault, row) for row in found]
 
 
@@ -101,7 +101,7 @@ async def of_users(db: Connection, user_ids: Sequence[str], kind: str | None) ->
         )
         if kind is not None:
             statement = statement.where(TABLE.c.type == kind)
-        found += await rows.rows(db, statement)
+        found += await rows.fetch_all(db, statement)
     return sorted(found, key=lambda row: str(row["id"]))
 
 
@@ -122,7 +122,7 @@ async def _sealed(db: Connection, vault: Vault, row: Row) -> Row:
     lookup = None
     if row["type"].lower() == EC2:
         lookup = ec2_id(ec2_blob(row["blob"])["access"])
-        for other in await rows.matching(db, TABLE, lookup=lookup):
+        for other in await rows.filter_by(db, TABLE, lookup=lookup):
             if other["id"] != row["id"]:
                 raise conflict("Conflict occurred attempting to store credential - it exists.")
     kept = {name: value for name, value in row.items() if name != "blob"}
@@ -131,7 +131,7 @@ async def _sealed(db: Connection, vault: Vault, row: Row) -> Row:
 
 async def get_by_access(db: Connection, vault: Vault, access: str) -> Row:
     """The EC2 credential with this access key. Raises Fault 404."""
-    found = await rows.matching(db, TABLE, lookup=ec2_id(access))
+    found = await rows.filter_by(db, TABLE, lookup=ec2_id(access))
     if not found:
         raise not_found("credential", access)
     return opened(vault, found[0])

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from authd.login.auth_result import Proof
-from authd.service import Authority
+from authd.login.auth_result import AuthResult
+from authd.service import Service
 from authd.tables.trust import trust
 from core.api.fault import forbidden, not_found
 from core.sql import rows
 
 
-async def with_trust(authority: Authority, proof: Proof, trust_id: str) -> Proof:
+async def with_trust(authority: Service, proof: AuthResult, trust_id: str) -> AuthResult:
     """The proof of a trustee, bound to a trust; one of its uses is spent.
 
     Raises Fault 404 when there is no such trust (any more), 403 when it is another's or used up.

@@ -40,7 +40,7 @@ async def roles_of(db: Connection, trust_id: str) -> list[Row]:
         .where(ROLES.c.trust_id == trust_id)
         .order_by(role.role.c.id)
     )
-    return await rows.rows(db, statement)
+    return await rows.fetch_all(db, statement)
 
 
 async def create(db: Connection, row: Row, role_ids: Collection[str]) -> None:
@@ -60,13 +60,15 @@ async def create(db: Connection, row: Row, role_ids: Collection[str]) -> None:
 
 async def delete(db: Connection, trust_id: str, now_us: int) -> None:
     """Remove a trust and all that were passed on from it; their tokens are revoked."""
-    level = await rows.among(db, TABLE, "id", [trust_id])
+    level = await rows.filter_in(db, TABLE, "id", [trust_id])
     while level:
         for one in level:
             parent = one["redelegated_trust_id"]  # who acts by it can end this one, too
             whole = (TRUST, parent) if parent else (USER, one["trustor_user_id"])
             await revocations.add_part(db, whole, TRUST, one["id"], now_us)
-        level = await rows.among(db, TABLE, "redelegated_trust_id", [one["id"] for one in level])
+        level = await rows.filter_in(
+            db, TABLE, "redelegated_trust_id", [one["id"] for one in level]
+        )
     await rows.delete(db, TABLE, TABLE.c.id == trust_id)
 
 
@@ -88,7 +90,7 @@ async def delete_of_role(db: Connection, role_id: str, now_us: int) -> None:
 
 
 async def _delete_where(db: Connection, condition: sa.ColumnElement[bool], now_us: int) -> None:
-    for row in await rows.rows(db, sa.select(TABLE.c.id).where(condition)):
+    for row in await rows.fetch_all(db, sa.select(TABLE.c.id).where(condition)):
         await delete(db, row["id"], now_us)
 
 
@@ -107,5 +109,5 @@ async def revoke_of_user(db: Connection, user_id: str, now_us: int) -> None:
 
 
 async def _revoke_where(db: Connection, condition: sa.ColumnElement[bool], now_us: int) -> None:
-    for row in await rows.rows(db, sa.select(TABLE.c.id).where(condition)):
+    for row in await rows.fetch_all(db, sa.select(TABLE.c.id).where(condition)):
         await revocations.add(db, TRUST, row["id"], now_us)

@@ -12,17 +12,17 @@ from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
 from core.api.fault import bad_request, unauthorized
-from core.api.schema import Shape, array, boolean, choice, text
+from core.api.schema import ObjectSchema, array, boolean, choice, text
 
 PLACE = re.compile(r"\{(\d{1,2})\}")
 PATTERN_CHARS_MAX = 512
 VALUE_CHARS_MAX = 1024  # of a value that a pattern is tried on
 
-_DOMAIN = Shape({"id": text(1), "name": text(1)}, more=False, least=1)
-_ROLE = Shape({"name": text(1, 255)}, ["name"], more=False)
-_LOCAL = Shape(
+_DOMAIN = ObjectSchema({"id": text(1), "name": text(1)}, more=False, least=1)
+_ROLE = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
+_LOCAL = ObjectSchema(
     {
-        "user": Shape(
+        "user": ObjectSchema(
             {
                 "id": text(1),
                 "name": text(1),
@@ -32,17 +32,21 @@ _LOCAL = Shape(
             },
             more=False,
         ),
-        "group": Shape({"id": text(1), "name": text(1), "domain": _DOMAIN}, more=False, least=1),
+        "group": ObjectSchema(
+            {"id": text(1), "name": text(1), "domain": _DOMAIN}, more=False, least=1
+        ),
         "groups": text(1),
         "group_ids": text(1),
         "domain": _DOMAIN,
         "projects": array(
-            Shape({"name": text(1), "roles": array(_ROLE, least=1)}, ["name", "roles"], more=False)
+            ObjectSchema(
+                {"name": text(1), "roles": array(_ROLE, least=1)}, ["name", "roles"], more=False
+            )
         ),
     },
     more=False,
 )
-_REMOTE = Shape(
+_REMOTE = ObjectSchema(
     {
         "type": text(1),
         "any_one_of": array(text(0, PATTERN_CHARS_MAX)),
@@ -54,7 +58,7 @@ _REMOTE = Shape(
     ["type"],
     more=False,
 )
-_RULE = Shape(
+_RULE = ObjectSchema(
     {"local": array(_LOCAL), "remote": array(_REMOTE, least=1)}, ["local", "remote"], more=False
 )
 RULES = array(_RULE, least=1, most=1000)

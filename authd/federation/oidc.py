@@ -20,7 +20,7 @@ import msgspec
 from core.api.fault import Fault, unauthorized
 from core.env import Env
 from core.errors import Corrupt, Unavailable
-from core.http.external_client import OutsideClient
+from core.http.external_client import ExternalClient
 
 if TYPE_CHECKING:
     import jwt  # imported when somebody comes with a token of a provider: most clouds have none
@@ -70,7 +70,7 @@ class OpenIdConnect:
         self._env = env
         self._path = path
         self._known: dict[str, _Known] = {}
-        self._client = OutsideClient(by_proxy=True)
+        self._client = ExternalClient(by_proxy=True)
 
     def provider(self, idp_id: str) -> Provider:
         """The settings of an identity provider. Raises Fault 401 when it has none, Corrupt when the file is bad."""

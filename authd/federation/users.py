@@ -7,9 +7,9 @@ from typing import Any
 from authd.assignment import grants, roles
 from authd.federation.mapping import Mapped, MappedUser, claims_of, map_claims
 from authd.identity import users
-from authd.login.auth_result import Proof
+from authd.login.auth_result import AuthResult
 from authd.resource import domains, projects
-from authd.service import Authority
+from authd.service import Service
 from authd.tables import federation
 from authd.tables.group import group
 from core.api.fault import not_found, unauthorized
@@ -28,7 +28,7 @@ UNIQUE_CHARS_MAX = 255
 async def protocol_of(db: Connection, idp_id: str, protocol_id: str) -> tuple[Row, Row, Row]:
     """Provider, protocol and mapping. Raises Fault 404."""
     provider = await rows.by_id(db, PROVIDERS, idp_id)
-    found = await rows.matching(db, PROTOCOLS, idp_id=idp_id, id=protocol_id)
+    found = await rows.filter_by(db, PROTOCOLS, idp_id=idp_id, id=protocol_id)
     if provider is None or not provider["enabled"] or not found:
         raise not_found("federation protocol", f"{idp_id}/{protocol_id}")
     mapping = await rows.by_id(db, MAPPINGS, found[0]["mapping_id"])
@@ -38,8 +38,8 @@ async def protocol_of(db: Connection, idp_id: str, protocol_id: str) -> tuple[Ro
 
 
 async def prove(
-    authority: Authority, idp_id: str, protocol_id: str, claims: dict[str, Any]
-) -> Proof:
+    authority: Service, idp_id: str, protocol_id: str, claims: dict[str, Any]
+) -> AuthResult:
     """Who verified claims make somebody here. Raises Fault 401, 404."""
     async with authority.database.write() as db:
         provider, _, mapping = await protocol_of(db, idp_id, protocol_id)
@@ -57,7 +57,9 @@ async def prove(
         raise unauthorized()
     ttl = provider["authorization_ttl"]
     expires_us = None if not ttl else authority.now_us() + ttl * 60_000_000
-    return Proof(user, ("mapped",), expires_us, federation=(idp_id, protocol_id, tuple(groups)))
+    return AuthResult(
+        user, ("mapped",), expires_us, federation=(idp_id, protocol_id, tuple(groups))
+    )
 
 
 async def _domain_id(db: Connection, named: Any, default: str) -> str:
@@ -81,14 +83,14 @@ async def _local_user(db: Connection, wanted: MappedUser, default: str) -> Row:
 
 
 async def _kept_user(
-    authority: Authority, db: Connection, who: tuple[Row, str, str], wanted: MappedUser
+    authority: Service, db: Connection, who: tuple[Row, str, str], wanted: MappedUser
 ) -> Row:
     """The user that stands for somebody of a provider; made when they come for the first time."""
     provider, protocol_id, subject = who
     key = {"idp_id": provider["id"], "protocol_id": protocol_id}
     key["unique_id"] = subject[:UNIQUE_CHARS_MAX]
     conditions = [KNOWN.c[name] == value for name, value in key.items()]
-    known = await rows.first(db, KNOWN.select().where(*conditions))
+    known = await rows.fetch_one(db, KNOWN.select().where(*conditions))
     if known is not None:
         return await users.get(db, known["user_id"])
     domain_id = provider["domain_id"]
@@ -120,13 +122,13 @@ async def _groups(db: Connection, mapped: Mapped, default: str) -> list[str]:
     for name, domain in mapped.groups:
         domain_id = await _domain_id(db, domain, default)
         found += [
-            row["id"] for row in await rows.matching(db, group, domain_id=domain_id, name=name)
+            row["id"] for row in await rows.filter_by(db, group, domain_id=domain_id, name=name)
         ]
     return list(dict.fromkeys(found))
 
 
 async def _provision(
-    authority: Authority, db: Connection, domain_id: str, user: Row, mapped: Mapped
+    authority: Service, db: Connection, domain_id: str, user: Row, mapped: Mapped
 ) -> None:
     """Projects of the mapping, made when they are missing, and the user's roles on them."""
     for name, role_names in mapped.projects:

@@ -109,7 +109,7 @@ async def of(db: Connection, domain_id: str) -> Options:
     """A domain's options that may be shown."""
     statement = sa.select(TABLE).where(TABLE.c.domain_id == domain_id)
     found: Options = {}
-    for row in await rows.rows(db, statement.order_by(TABLE.c.section, TABLE.c.option)):
+    for row in await rows.fetch_all(db, statement.order_by(TABLE.c.section, TABLE.c.option)):
         if (row["section"], row["option"]) not in SECRET:
             found.setdefault(row["section"], {})[row["option"]] = row["value"]
     return found

@@ -26,7 +26,7 @@ async def get(db: Connection, group_id: str) -> Row:
 
 async def named(db: Connection, domain_id: str, name: str) -> Row | None:
     """The group of this name in a domain."""
-    found = await rows.matching(db, TABLE, domain_id=domain_id, name=name)
+    found = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
     return found[0] if found else None
 
 
@@ -67,7 +67,7 @@ async def revoke_members(db: Connection, group_id: str, now_us: int) -> None:
 
 async def member_ids(db: Connection, group_id: str) -> list[str]:
     """Ids of a group's members."""
-    found = await rows.rows(
+    found = await rows.fetch_all(
         db, sa.select(MEMBERSHIP.c.user_id).where(MEMBERSHIP.c.group_id == group_id)
     )
     return [row["user_id"] for row in found]
@@ -82,7 +82,7 @@ async def members(db: Connection, group_id: str) -> list[Row]:
         .where(MEMBERSHIP.c.group_id == group_id)
         .order_by(users.c.id)
     )
-    return await rows.rows(db, statement)
+    return await rows.fetch_all(db, statement)
 
 
 async def of_user(db: Connection, user_id: str) -> list[Row]:
@@ -93,7 +93,7 @@ async def of_user(db: Connection, user_id: str) -> list[Row]:
         .where(MEMBERSHIP.c.user_id == user_id)
         .order_by(TABLE.c.id)
     )
-    return await rows.rows(db, statement)
+    return await rows.fetch_all(db, statement)
 
 
 async def contains(db: Connection, group_id: str, user_id: str) -> bool:
@@ -101,7 +101,7 @@ async def contains(db: Connection, group_id: str, user_id: str) -> bool:
     statement = sa.select(MEMBERSHIP).where(
         MEMBERSHIP.c.group_id == group_id, MEMBERSHIP.c.user_id == user_id
     )
-    return await rows.first(db, statement) is not None
+    return await rows.fetch_one(db, statement) is not None
 
 
 async def add(db: Connection, group_id: str, user_id: str) -> None:

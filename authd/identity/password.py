@@ -16,8 +16,8 @@ import argon2
 import bcrypt
 from argon2.low_level import Type
 
-from authd.login.fair_queue import Turns
-from authd.login.known_addresses import Asker, Familiar
+from authd.login.fair_queue import FairQueue
+from authd.login.known_addresses import KnownAddresses, LoginSource
 from core.env import Env
 
 MEMORY_KIB = 19_456  # with two passes: OWASP's first recommendation, about 20 ms here
@@ -29,16 +29,16 @@ WORKERS = 2
 class Hasher:
     """Makes and verifies password hashes."""
 
-    def __init__(self, env: Env, familiar: Familiar) -> None:
+    def __init__(self, env: Env, familiar: KnownAddresses) -> None:
         self._env = env
         self._familiar = familiar
         self._argon2 = argon2.PasswordHasher(PASSES, MEMORY_KIB, 1, type=Type.ID)
         self._dummy = ""
-        self._turns = Turns(WORKERS)
-        self._under_way: dict[tuple[Asker, str, str | None], asyncio.Task[bool]] = {}
+        self._turns = FairQueue(WORKERS)
+        self._under_way: dict[tuple[LoginSource, str, str | None], asyncio.Task[bool]] = {}
         self.verified = 0  # how many verifications were done, each of which takes the same time
 
-    async def hash(self, password: str, asker: Asker) -> str:
+    async def hash(self, password: str, asker: LoginSource) -> str:
         """A new argon2id hash, with its salt and costs in it, for somebody who has logged in.
 
         Raises Fault 429 when too many of theirs wait: who makes secrets stands in line with those who show theirs.
@@ -53,11 +53,11 @@ class Hasher:
             lambda: self._argon2.hash(password.encode("utf-8", "surrogatepass"), salt=salt)
         )
 
-    def check_room(self, asker: Asker) -> None:
+    def check_room(self, asker: LoginSource) -> None:
         """Raises Fault 429 when `verify` would."""
         self._turns.check_room(asker, familiar=asker in self._familiar)
 
-    async def verify(self, password: str, stored: str | None, asker: Asker) -> bool:
+    async def verify(self, password: str, stored: str | None, asker: LoginSource) -> bool:
         """Whether the password fits. None (no such user, or one without a password) never does, as slowly.
 
         Raises Fault 429 when too many of the asker's kind wait.
@@ -70,7 +70,7 @@ class Hasher:
             answer.add_done_callback(lambda _: self._under_way.pop(question))
         return await asyncio.shield(answer)  # others may wait for it too
 
-    async def _verify(self, asker: Asker, password: str, stored: str | None) -> bool:
+    async def _verify(self, asker: LoginSource, password: str, stored: str | None) -> bool:
         self.verified += 1
         async with self._turns.turn(asker, familiar=asker in self._familiar):
             if not self._dummy:

@@ -29,7 +29,7 @@ async def get(db: Connection, user_id: str) -> Row:
 
 async def named(db: Connection, domain_id: str, name: str) -> Row | None:
     """The user of this name in a domain."""
-    found = await rows.matching(db, TABLE, domain_id=domain_id, name=name)
+    found = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name)
     return found[0] if found else None
 
 
@@ -71,7 +71,7 @@ async def delete(db: Connection, row: Row, now_us: int) -> None:
 async def current_password(db: Connection, user_id: str) -> Row | None:
     """The newest password, or None when the user has none."""
     newest = sa.select(PASSWORDS).where(PASSWORDS.c.user_id == user_id)
-    return await rows.first(db, newest.order_by(PASSWORDS.c.id.desc()).limit(1))
+    return await rows.fetch_one(db, newest.order_by(PASSWORDS.c.id.desc()).limit(1))
 
 
 async def with_expiry(db: Connection, found: list[Row]) -> list[Row]:
@@ -82,7 +82,7 @@ async def with_expiry(db: Connection, found: list[Row]) -> list[Row]:
     statement = sa.select(PASSWORDS.c.user_id, PASSWORDS.c.expires_us).where(
         PASSWORDS.c.id.in_(newest)
     )
-    ends = {row["user_id"]: row["expires_us"] for row in await rows.rows(db, statement)}
+    ends = {row["user_id"]: row["expires_us"] for row in await rows.fetch_all(db, statement)}
     return [{**row, "expires_us": ends.get(row["id"])} for row in found]
 
 
@@ -121,4 +121,4 @@ async def set_password(
 async def passwords(db: Connection, user_id: str) -> list[Row]:
     """A user's passwords that are kept, newest first."""
     statement = sa.select(PASSWORDS).where(PASSWORDS.c.user_id == user_id)
-    return await rows.rows(db, statement.order_by(PASSWORDS.c.id.desc()))
+    return await rows.fetch_all(db, statement.order_by(PASSWORDS.c.id.desc()))

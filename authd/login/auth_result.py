@@ -8,7 +8,7 @@ from core.api.fault import unauthorized
 from core.sql.rows import Row
 
 
-class Proof(NamedTuple):
+class AuthResult(NamedTuple):
     """A user and the limits of how they were recognised.
 
     `expires_us` is the latest end of a token made from this (None: a full life from now). `chain_id` is the first
@@ -27,13 +27,13 @@ class Proof(NamedTuple):
     read_us: int = 0
 
 
-def joined(first: Proof, second: Proof) -> Proof:
+def joined(first: AuthResult, second: AuthResult) -> AuthResult:
     """Both proofs, which must be of the same user; the narrower limit counts. Raises Fault 401."""
     if first.user["id"] != second.user["id"]:
         raise unauthorized()
     ends = [one.expires_us for one in (first, second) if one.expires_us is not None]
     reads = [one.read_us for one in (first, second) if one.read_us]
-    return Proof(
+    return AuthResult(
         first.user,
         tuple(dict.fromkeys(first.methods + second.methods)),
         min(ends) if ends else None,

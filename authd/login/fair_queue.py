@@ -12,7 +12,7 @@ import contextlib
 from collections import deque
 from collections.abc import AsyncIterator, Sequence
 
-from authd.login.known_addresses import Asker
+from authd.login.known_addresses import LoginSource
 from core.api.fault import Fault
 
 WAITING_MAX = 64  # for strangers of one address together, and for each familiar asker
@@ -21,19 +21,19 @@ RETRY_S = 1
 Ticket = asyncio.Future[None]
 
 
-class Line:
+class WaitQueue:
     """People who wait, in lines of lines; `take` serves these one after the other."""
 
     def __init__(self) -> None:
         self.length = 0
         self._here: deque[Ticket] = deque()
-        self._lines: dict[str, Line] = {}
+        self._lines: dict[str, WaitQueue] = {}
 
     def add(self, path: Sequence[str], ticket: Ticket) -> None:
         """Stand at the end of the line that a path leads to."""
         self.length += 1
         if path:
-            self._lines.setdefault(path[0], Line()).add(path[1:], ticket)
+            self._lines.setdefault(path[0], WaitQueue()).add(path[1:], ticket)
         else:
             self._here.append(ticket)
 
@@ -57,19 +57,19 @@ class Line:
         return 0 if line is None else line.waiting(path[1:])
 
 
-def _path(asker: Asker, *, familiar: bool) -> tuple[str, str, str]:
+def _path(asker: LoginSource, *, familiar: bool) -> tuple[str, str, str]:
     return ("familiar" if familiar else "strange", *asker)
 
 
-class Turns:
+class FairQueue:
     """So many places, and the line before them."""
 
     def __init__(self, places: int) -> None:
         self._free = places
-        self._line = Line()
+        self._line = WaitQueue()
 
     @contextlib.asynccontextmanager
-    async def turn(self, asker: Asker, *, familiar: bool) -> AsyncIterator[None]:
+    async def turn(self, asker: LoginSource, *, familiar: bool) -> AsyncIterator[None]:
         """Hold a place. Raises Fault 429 when too many wait already."""
         if self._free:
             self._free -= 1
@@ -80,14 +80,14 @@ class Turns:
         finally:
             self._leave()
 
-    def check_room(self, asker: Asker, *, familiar: bool) -> None:
+    def check_room(self, asker: LoginSource, *, familiar: bool) -> None:
         """Raises Fault 429 when too many wait already: known before anything is looked up for the asker."""
         path = _path(asker, familiar=familiar)
         if self._line.waiting(path if familiar else path[:2]) >= WAITING_MAX:
             retry = (("Retry-After", str(RETRY_S)),)
             raise Fault(429, "Too many log-ins at once. Try again in a moment.", headers=retry)
 
-    async def _wait(self, asker: Asker, *, familiar: bool) -> None:
+    async def _wait(self, asker: LoginSource, *, familiar: bool) -> None:
         self.check_room(asker, familiar=familiar)
         ticket: Ticket = asyncio.get_running_loop().create_future()
         self._line.add(_path(asker, familiar=familiar), ticket)

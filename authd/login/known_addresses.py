@@ -16,38 +16,38 @@ KEPT_MAX = 10_000
 HALF_BITS = 64
 
 
-class Asker(NamedTuple):
+class LoginSource(NamedTuple):
     """Who wants a secret checked: the address they come from, and the user or credential as they call it."""
 
     source: str
     name: str
 
 
-def asker_of(address: str, name: str) -> Asker:
+def asker_of(address: str, name: str) -> LoginSource:
     """Who asks from an address. Of an IPv6 address the first half counts: whoever has one has all with that beginning."""
     if ":" not in address:
-        return Asker(address, name)
+        return LoginSource(address, name)
     whole = IPv6Address(address.partition("%")[0])
     half = IPv6Network((int(whole), HALF_BITS), strict=False)
-    return Asker(str(whole.ipv4_mapped or half), name)
+    return LoginSource(str(whole.ipv4_mapped or half), name)
 
 
-class Familiar:
+class KnownAddresses:
     """The askers who were right, those who came last at the end."""
 
     def __init__(self) -> None:
-        self._failures: dict[Asker, Row] = {}
+        self._failures: dict[LoginSource, Row] = {}
 
-    def welcome(self, asker: Asker) -> None:
+    def welcome(self, asker: LoginSource) -> None:
         """Remember one whose secret was right; wrong ones before are forgotten."""
         self._failures.pop(asker, None)
         if len(self._failures) >= KEPT_MAX:
             del self._failures[next(iter(self._failures))]
         self._failures[asker] = {"failed_count": 0, "failed_us": 0}
 
-    def __contains__(self, asker: Asker) -> bool:
+    def __contains__(self, asker: LoginSource) -> bool:
         return asker in self._failures
 
-    def failures(self, asker: Asker) -> Row | None:
+    def failures(self, asker: LoginSource) -> Row | None:
         """What was wrong since: `failed_count` and `failed_us`, the caller's to change. None for a stranger."""
         return self._failures.get(asker)

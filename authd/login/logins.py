@@ -10,9 +10,9 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.identity import password_rules, users
-from authd.login.known_addresses import Asker
+from authd.login.known_addresses import LoginSource
 from authd.resource.domains import DEFAULT
-from authd.service import Authority
+from authd.service import Service
 from authd.settings import Settings
 from authd.tables.project import project
 from core.api.fault import unauthorized
@@ -22,10 +22,10 @@ from core.sql.rows import Row
 
 
 async def check(
-    authority: Authority,
+    authority: Service,
     user: Row | None,
     password: str,
-    asker: Asker,
+    asker: LoginSource,
     *,
     expired_too: bool = False,
 ) -> Row:
@@ -55,7 +55,7 @@ async def check(
 
 
 async def _counted(
-    authority: Authority, user: Row | None, familiar: Row | None, *, fits: bool
+    authority: Service, user: Row | None, familiar: Row | None, *, fits: bool
 ) -> bool:
     """Count a failure or forget them; False when the account is locked, whatever the password was.
 
@@ -99,7 +99,7 @@ async def _same_work(db: Connection) -> None:
     await db.execute(same)
 
 
-async def _seen(authority: Authority, user: Row, now_us: int) -> None:
+async def _seen(authority: Service, user: Row, now_us: int) -> None:
     """Note that a user is active, once a day."""
     if user["active_us"] + password_rules.DAY_US <= now_us:
         async with authority.database.write() as db:

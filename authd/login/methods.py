@@ -11,11 +11,11 @@ from typing import Any, NamedTuple
 from authd.credential import credentials
 from authd.identity import users
 from authd.login import logins, mfa_rules, passcodes
-from authd.login.auth_result import Proof
+from authd.login.auth_result import AuthResult
 from authd.login.known_addresses import asker_of
 from authd.login.scope import Name, name_of
 from authd.resource import domains
-from authd.service import Authority
+from authd.service import Service
 from authd.tables import application_credential as application_credential_tables
 from core.api.fault import bad_request, forbidden, not_found, unauthorized
 from core.auth.authenticator import Authenticator
@@ -34,10 +34,10 @@ class Attempt(NamedTuple):
     """The log-in that a method is part of: the address it comes from, and what was shown before."""
 
     source: str
-    before: Proof | None = None
+    before: AuthResult | None = None
 
 
-Method = Callable[[Authority, dict[str, Any], Attempt], Awaitable[Proof]]
+Method = Callable[[Service, dict[str, Any], Attempt], Awaitable[AuthResult]]
 
 
 async def find_user(db: Connection, name: Name) -> Row | None:
@@ -56,7 +56,7 @@ async def find_user(db: Connection, name: Name) -> Row | None:
     return row if domain is not None and domain["enabled"] else None
 
 
-async def password(authority: Authority, given: dict[str, Any], attempt: Attempt) -> Proof:
+async def password(authority: Service, given: dict[str, Any], attempt: Attempt) -> AuthResult:
     """`{"user": {"id" | "name" + "domain", "password"}}`."""
     user = given.get("user")
     if not isinstance(user, dict) or not isinstance(user.get("password"), str):
@@ -71,10 +71,10 @@ async def password(authority: Authority, given: dict[str, Any], attempt: Attempt
         row = await find_user(db, name)
     await logins.check(authority, row, user["password"], asker)
     assert row is not None
-    return Proof(row, ("password",), read_us=read_us)
+    return AuthResult(row, ("password",), read_us=read_us)
 
 
-async def token(authority: Authority, given: dict[str, Any], attempt: Attempt) -> Proof:
+async def token(authority: Service, given: dict[str, Any], attempt: Attempt) -> AuthResult:
     """`{"id": "<token>"}`: the new token never outlives the old one, nor reaches beyond its delegation."""
     del attempt
     presented = given.get("id")
@@ -90,7 +90,7 @@ async def token(authority: Authority, given: dict[str, Any], attempt: Attempt) -
     return await of_identity(authority, identity)
 
 
-async def of_identity(authority: Authority, identity: Identity) -> Proof:
+async def of_identity(authority: Service, identity: Identity) -> AuthResult:
     """The proof that a token or receipt of ours is. Raises Fault 401."""
     async with authority.database.read() as db:
         row = await find_user(db, Name(id=identity.user_id))
@@ -104,7 +104,7 @@ async def of_identity(authority: Authority, identity: Identity) -> Proof:
     if row is None:
         raise unauthorized()
     methods = identity.methods if "token" in identity.methods else (*identity.methods, "token")
-    return Proof(
+    return AuthResult(
         row,
         methods,
         identity.expires_us,
@@ -115,7 +115,7 @@ async def of_identity(authority: Authority, identity: Identity) -> Proof:
     )
 
 
-async def totp(authority: Authority, given: dict[str, Any], attempt: Attempt) -> Proof:
+async def totp(authority: Service, given: dict[str, Any], attempt: Attempt) -> AuthResult:
     """`{"user": {"id" | "name" + "domain", "passcode"}}`: a second factor, see `authd.login.passcodes`.
 
     It is looked at when another proof of the same user came with it or before it (a receipt), or when a rule of the user
@@ -135,10 +135,10 @@ async def totp(authority: Authority, given: dict[str, Any], attempt: Attempt) ->
         fits = await passcodes.take(db, row["id"], secrets, user["passcode"], authority.now_us())
     if not fits:
         raise unauthorized()
-    return Proof(row, ("totp",))
+    return AuthResult(row, ("totp",))
 
 
-def _second(user: Row, before: Proof | None) -> bool:
+def _second(user: Row, before: AuthResult | None) -> bool:
     """A passcode of a user would not be their only proof, or may be."""
     if before is not None:
         return bool(before.user["id"] == user["id"])
@@ -146,8 +146,8 @@ def _second(user: Row, before: Proof | None) -> bool:
 
 
 async def application_credential(
-    authority: Authority, given: dict[str, Any], attempt: Attempt
-) -> Proof:
+    authority: Service, given: dict[str, Any], attempt: Attempt
+) -> AuthResult:
     """`{"id" | "name" + "user", "secret"}`."""
     secret = given.get("secret")
     if not isinstance(secret, str):
@@ -168,7 +168,7 @@ async def application_credential(
     if expires_us is not None and authority.now_us() >= expires_us:
         raise unauthorized()
     methods = ("application_credential",)
-    return Proof(row, methods, expires_us, application_credential=credential, read_us=read_us)
+    return AuthResult(row, methods, expires_us, application_credential=credential, read_us=read_us)
 
 
 def _called(given: dict[str, Any]) -> str:
@@ -187,7 +187,9 @@ async def _find_application_credential(db: Connection, given: dict[str, Any]) ->
     user = await find_user(db, name_of(given.get("user"), "application_credential.user"))
     if user is None:
         return None
-    found = await rows.matching(db, APPLICATION_CREDENTIALS, user_id=user["id"], name=given["name"])
+    found = await rows.filter_by(
+        db, APPLICATION_CREDENTIALS, user_id=user["id"], name=given["name"]
+    )
     return found[0] if found else None
 
 

@@ -27,7 +27,7 @@ async def get(db: Connection, domain_id: str) -> Row:
 
 async def named(db: Connection, name: str) -> Row | None:
     """The domain of this name."""
-    found = await rows.matching(db, TABLE, is_domain=True, name=name)
+    found = await rows.filter_by(db, TABLE, is_domain=True, name=name)
     return found[0] if found else None
 
 

@@ -30,7 +30,7 @@ async def _check_registered(db: Connection, row: Row) -> None:
     if row["region_id"] and await rows.by_id(db, catalog.region, row["region_id"]) is None:
         raise bad_request(f"Expecting to find region_id {row['region_id']} in the regions.")
     key = {name: row[name] for name in ("service_id", "region_id", "resource_name")}
-    for other in await rows.matching(db, REGISTERED, **key):
+    for other in await rows.filter_by(db, REGISTERED, **key):
         if other["id"] != row["id"]:
             raise conflict("Conflict occurred attempting to store registered_limit - it exists.")
 
@@ -55,7 +55,7 @@ async def delete_registered(db: Connection, row: Row) -> None:
 
 
 async def _check_unused(db: Connection, row: Row) -> None:
-    if await rows.matching(db, LIMITS, registered_limit_id=row["id"]):
+    if await rows.filter_by(db, LIMITS, registered_limit_id=row["id"]):
         raise forbidden(
             f"Unable to update or delete registered limit {row['id']} because there are project limits"
             " associated with it."
@@ -79,7 +79,7 @@ def _whole() -> sa.Select[tuple[object, ...]]:
 
 async def get(db: Connection, limit_id: str) -> Row:
     """The limit. Raises Fault 404."""
-    row = await rows.first(db, _whole().where(LIMITS.c.id == limit_id))
+    row = await rows.fetch_one(db, _whole().where(LIMITS.c.id == limit_id))
     if row is None:
         raise not_found("limit", limit_id)
     return row
@@ -87,7 +87,7 @@ async def get(db: Connection, limit_id: str) -> Row:
 
 async def listed(db: Connection) -> list[Row]:
     """All limits, in order of their ids."""
-    return await rows.rows(db, _whole().order_by(LIMITS.c.id))
+    return await rows.fetch_all(db, _whole().order_by(LIMITS.c.id))
 
 
 async def of_project(db: Connection, service_type: str, project_id: str) -> dict[str, int]:
@@ -112,7 +112,7 @@ async def of_project(db: Connection, service_type: str, project_id: str) -> dict
 async def create(db: Connection, row: Row, model: str) -> None:
     """Add a limit. Raises Fault 400, 403 without its registered limit or against the model, 409."""
     place = {name: row.pop(name) for name in ("service_id", "region_id", "resource_name")}
-    found = await rows.matching(db, REGISTERED, **place)
+    found = await rows.filter_by(db, REGISTERED, **place)
     if not found:
         raise forbidden("Unable to create a limit that has no corresponding registered limit.")
     row["registered_limit_id"] = found[0]["id"]
@@ -120,7 +120,7 @@ async def create(db: Connection, row: Row, model: str) -> None:
     if owner is None or owner["is_domain"] != bool(row["domain_id"]):
         raise bad_request("Expecting to find the project or domain of a limit.")
     key = {name: row[name] for name in ("registered_limit_id", "project_id", "domain_id")}
-    if await rows.matching(db, LIMITS, **key):
+    if await rows.filter_by(db, LIMITS, **key):
         raise conflict("Conflict occurred attempting to store limit - it exists.")
     await rows.insert(db, LIMITS, row)
     await check(db, row["id"], model)

@@ -29,7 +29,7 @@ async def get(db: Connection, project_id: str) -> Row:
 
 async def named(db: Connection, domain_id: str, name: str) -> Row | None:
     """The project of this name in a domain."""
-    found = await rows.matching(db, TABLE, domain_id=domain_id, name=name, is_domain=False)
+    found = await rows.filter_by(db, TABLE, domain_id=domain_id, name=name, is_domain=False)
     return found[0] if found else None
 
 
@@ -51,7 +51,7 @@ async def subtree(db: Connection, row: Row) -> list[Row]:
     level = [row["id"]]
     while level:
         statement = sa.select(TABLE).where(TABLE.c.parent_id.in_(level)).order_by(TABLE.c.id)
-        below = await rows.rows(db, statement)
+        below = await rows.fetch_all(db, statement)
         found += below
         level = [one["id"] for one in below]
     return found

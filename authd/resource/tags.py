@@ -21,7 +21,7 @@ FILTERS = ("tags", "tags-any", "not-tags", "not-tags-any")
 async def of(db: Connection, project_id: str) -> list[str]:
     """The tags of a project, in order."""
     statement = sa.select(TABLE.c.name).where(TABLE.c.project_id == project_id)
-    return sorted(row["name"] for row in await rows.rows(db, statement))
+    return sorted(row["name"] for row in await rows.fetch_all(db, statement))
 
 
 async def joined(db: Connection, found: Sequence[Row]) -> list[Row]:
@@ -30,7 +30,7 @@ async def joined(db: Connection, found: Sequence[Row]) -> list[Row]:
     statement = sa.select(TABLE)
     if len(found) == 1:
         statement = statement.where(TABLE.c.project_id == found[0]["id"])
-    for row in await rows.rows(db, statement):
+    for row in await rows.fetch_all(db, statement):
         by_project.setdefault(row["project_id"], []).append(row["name"])
     return [{**row, "tags": sorted(by_project.get(row["id"], []))} for row in found]
 

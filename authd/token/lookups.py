@@ -10,7 +10,7 @@ from authd.login import methods
 from authd.login.scope import Name, Scope
 from authd.resource import projects
 from authd.resource.domains import DEFAULT
-from authd.service import Authority
+from authd.service import Service
 from authd.token import tokens
 from authd.token.revocation_feed import LookUp
 from core.api.fault import Fault, unauthorized
@@ -19,10 +19,10 @@ from core.errors import Unavailable
 from core.sql import rows
 
 
-class LookUps:
+class Lookups:
     """The look-ups over one authority."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._authority = authority
 
     def table(self) -> dict[int, LookUp]:

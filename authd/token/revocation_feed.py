@@ -12,7 +12,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
-from authd.service import Authority
+from authd.service import Service
 from authd.token import revocations
 from core.auth import identity_wire as wire
 from core.errors import Refused, Unavailable
@@ -29,7 +29,7 @@ LookUp = Callable[[bytes], Awaitable[msgspec.Struct | None]]
 class Followers:
     """Serves `EVENTS` and the look-ups registered by operation."""
 
-    def __init__(self, authority: Authority, key: bytes, look_ups: dict[int, LookUp]) -> None:
+    def __init__(self, authority: Service, key: bytes, look_ups: dict[int, LookUp]) -> None:
         self._authority = authority
         self._look_ups = look_ups
         self.others: dict[int, FrameHandler] = {}  # what else this socket answers, by operation

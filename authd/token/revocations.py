@@ -59,7 +59,7 @@ def log_in_of(identity: Identity) -> Mark:
 
 async def after(db: Connection, number: int) -> list[Revocation]:
     """The events that follow event `number`, oldest first, at most a batch of them."""
-    found = await rows.rows(db, AFTER, {"after": number})
+    found = await rows.fetch_all(db, AFTER, {"after": number})
     return [Revocation(**row) for row in found]
 
 

@@ -11,10 +11,10 @@ from authd.catalog import render as catalog_render
 from authd.credential import application_credentials
 from authd.identity import users
 from authd.login import mfa_rules
-from authd.login.auth_result import Proof
+from authd.login.auth_result import AuthResult
 from authd.login.scope import Name, Scope
 from authd.resource import domains, projects
-from authd.service import TOKEN_LIFE_S, Authority
+from authd.service import TOKEN_LIFE_S, Service
 from authd.tables.application_credential import (
     application_credential,
     application_credential_role,
@@ -31,7 +31,7 @@ from core.sql.rows import Row
 
 
 async def identity_for(
-    authority: Authority, db: Connection, proof: Proof, scope: Scope
+    authority: Service, db: Connection, proof: AuthResult, scope: Scope
 ) -> Identity:
     """The identity that a proof gives on a scope.
 
@@ -76,7 +76,7 @@ async def _application_target(db: Connection, credential: Row, scope: Scope) -> 
     project = await _project(db, Scope("project", Name(id=project_id)))
     held = await grants.effective(db, credential["user_id"], "project", project_id)
     link = application_credential_role
-    given = await rows.rows(
+    given = await rows.fetch_all(
         db, sa.select(link.c.role_id).where(link.c.credential_id == credential["id"])
     )
     role_ids = {row["role_id"] for row in given}
@@ -107,7 +107,9 @@ async def _trust_target(db: Connection, given: Row) -> dict[str, Any]:
     project = await _project(db, Scope("project", Name(id=given["project_id"])))
     held = await grants.effective(db, trustor["id"], "project", project["id"])
     link = trust_role
-    lends = await rows.rows(db, sa.select(link.c.role_id).where(link.c.trust_id == given["id"]))
+    lends = await rows.fetch_all(
+        db, sa.select(link.c.role_id).where(link.c.trust_id == given["id"])
+    )
     wanted = {row["role_id"] for row in lends}
     if not wanted.issubset({role["id"] for role in held}):
         raise forbidden("The trustor no longer has the roles of the trust.")
@@ -124,7 +126,7 @@ def _of_project(project: Row) -> dict[str, Any]:
     }
 
 
-async def _target(db: Connection, proof: Proof, scope: Scope) -> dict[str, Any]:
+async def _target(db: Connection, proof: AuthResult, scope: Scope) -> dict[str, Any]:
     """Scope and roles as attributes of an identity."""
     if scope.kind == "":
         return await _default_target(db, proof)
@@ -143,7 +145,7 @@ async def _target(db: Connection, proof: Proof, scope: Scope) -> dict[str, Any]:
     return {}
 
 
-async def _default_target(db: Connection, proof: Proof) -> dict[str, Any]:
+async def _default_target(db: Connection, proof: AuthResult) -> dict[str, Any]:
     """The user's default project when they can use it, else nothing."""
     user = proof.user
     project_id = user["default_project_id"]
@@ -158,12 +160,12 @@ async def _default_target(db: Connection, proof: Proof) -> dict[str, Any]:
     return {**_of_project(project), "roles": tuple(role["name"] for role in found)}
 
 
-def _groups(proof: Proof) -> tuple[str, ...]:
+def _groups(proof: AuthResult) -> tuple[str, ...]:
     """Groups that a federation vouches for."""
     return proof.federation[2] if proof.federation else ()
 
 
-async def _roles(db: Connection, proof: Proof, target: str, target_id: str) -> tuple[str, ...]:
+async def _roles(db: Connection, proof: AuthResult, target: str, target_id: str) -> tuple[str, ...]:
     user = proof.user
     found = await grants.effective(db, user["id"], target, target_id, group_ids=_groups(proof))
     if not found:
@@ -195,7 +197,7 @@ async def _project(db: Connection, scope: Scope) -> Row:
     return row
 
 
-def sealed(authority: Authority, identity: Identity) -> str:
+def sealed(authority: Service, identity: Identity) -> str:
     """The token of an identity."""
     key = authority.keyring.primary
     assert key is not None
@@ -250,7 +252,7 @@ async def _service_providers(db: Connection) -> list[Row]:
     """Enabled service providers: other clouds to which a token may be taken."""
     table = service_provider
     statement = sa.select(table.c.id, table.c.auth_url, table.c.sp_url)
-    return await rows.rows(db, statement.where(table.c.enabled).order_by(table.c.id))
+    return await rows.fetch_all(db, statement.where(table.c.enabled).order_by(table.c.id))
 
 
 async def _delegation_shown(db: Connection, identity: Identity, token: dict[str, Any]) -> None:
@@ -295,7 +297,7 @@ async def access_rules_of(db: Connection, credential_id: str) -> list[Row]:
 async def _domain_names(db: Connection, *ids: str) -> dict[str, str]:
     """Names of domains by their ids. Raises Fault 404 for one that has gone."""
     table = domains.TABLE
-    found = await rows.rows(db, sa.select(table.c.id, table.c.name).where(table.c.id.in_(ids)))
+    found = await rows.fetch_all(db, sa.select(table.c.id, table.c.name).where(table.c.id.in_(ids)))
     names = {row["id"]: row["name"] for row in found}
     for domain_id in ids:
         if domain_id and domain_id not in names:
@@ -308,4 +310,4 @@ async def _roles_shown(db: Connection, names: tuple[str, ...]) -> list[dict[str,
     statement = sa.select(table.c.id, table.c.name).where(
         table.c.domain_id == "", table.c.name.in_(names)
     )
-    return await rows.rows(db, statement.order_by(table.c.name))
+    return await rows.fetch_all(db, statement.order_by(table.c.name))

@@ -55,7 +55,7 @@ async def serve(data: Path) -> None:
     metrics_port = await daemon.serve_metrics(Metrics(lambda: {"block_exports": len(server.names)}))
     daemon.report_ready({"nbd": host.port, "metrics": metrics_port})
     tasks = [asyncio.create_task(host.restore()), asyncio.create_task(host.watch())]
-    await daemon.until_told(asyncio.Event())
+    await daemon.wait_for_signal(asyncio.Event())
     for task in tasks:
         task.cancel()
     calls.frames.close()

@@ -14,16 +14,16 @@ from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.states import VolumeEvent
 from core.api.action import Action
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
-from core.api.schema import Shape, choice, nullable, text
+from core.api.schema import ObjectSchema, choice, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
 RULE = "volume_extension:volume_actions"
 SHORT = nullable(text(0, 255))
-ATTACH = Shape(
+ATTACH = ObjectSchema(
     {
         "instance_uuid": SHORT,
         "mountpoint": text(1, 255),
@@ -33,9 +33,11 @@ ATTACH = Shape(
     ["mountpoint"],
     more=False,
 )
-DETACH = nullable(Shape({"attachment_id": SHORT}))
-CONNECTION = Shape({"connector": CONNECTOR}, ["connector"])
-FORCE_DETACH = Shape({"attachment_id": SHORT, "connector": nullable(CONNECTOR)}, [], more=False)
+DETACH = nullable(ObjectSchema({"attachment_id": SHORT}))
+CONNECTION = ObjectSchema({"connector": CONNECTOR}, ["connector"])
+FORCE_DETACH = ObjectSchema(
+    {"attachment_id": SHORT, "connector": nullable(CONNECTOR)}, [], more=False
+)
 
 
 class AttachActions:
@@ -74,10 +76,12 @@ class AttachActions:
             ),
         ]
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         return await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
 
-    async def _await_client(self, db: Connection, call: Call, row: Row, event: VolumeEvent) -> None:
+    async def _await_client(
+        self, db: Connection, call: ApiRequest, row: Row, event: VolumeEvent
+    ) -> None:
         """Into a status that a client ends; should it never come back, the volume leaves it by itself."""
         await volumes.begin(db, self._service, row, event)
         await job_queue.add(
@@ -90,7 +94,7 @@ class AttachActions:
             status=event.value.to,
         )
 
-    async def reserve(self, call: Call) -> None:
+    async def reserve(self, call: ApiRequest) -> None:
         """Somebody will attach it."""
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -98,7 +102,7 @@ class AttachActions:
                 volumes.check_status(row, "available")
             await self._await_client(db, call, row, VolumeEvent.AWAIT_ATTACHMENT)
 
-    async def unreserve(self, call: Call) -> None:
+    async def unreserve(self, call: ApiRequest) -> None:
         """Nobody will, and nobody was told the way."""
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -110,7 +114,7 @@ class AttachActions:
                     await attachments.remove(db, self._service, one)
             await attachments.settle_status(db, self._service, row["id"])
 
-    async def begin_detaching(self, call: Call) -> None:
+    async def begin_detaching(self, call: ApiRequest) -> None:
         """Somebody will detach it."""
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -119,14 +123,14 @@ class AttachActions:
                 raise bad_request(f"Volume {row['id']} is not attached.")
             await self._await_client(db, call, row, VolumeEvent.AWAIT_DETACHMENT)
 
-    async def roll_detaching(self, call: Call) -> None:
+    async def roll_detaching(self, call: ApiRequest) -> None:
         """It stays attached."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             if row["status"] == "detaching":
                 await attachments.settle_status(db, self._service, row["id"])
 
-    async def attach(self, call: Call) -> None:
+    async def attach(self, call: ApiRequest) -> None:
         """It is attached to an instance or a host."""
         given = call.body["os-attach"]
         instance, host = given.get("instance_uuid"), given.get("host_name")
@@ -162,7 +166,7 @@ class AttachActions:
         await rows.insert(db, attachments.TABLE, made)
         return made
 
-    async def detach(self, call: Call) -> None:
+    async def detach(self, call: ApiRequest) -> None:
         """It is not any more."""
         given = call.body["os-detach"] or {}
         async with self._database.read() as db:
@@ -182,7 +186,7 @@ class AttachActions:
             else:
                 await attachments.settle_status(db, self._service, row["id"])
 
-    async def force_detach(self, call: Call) -> None:
+    async def force_detach(self, call: ApiRequest) -> None:
         """Whatever its status: the export is closed, and what wrote there is fenced at the next attachment."""
         given = call.body["os-force_detach"]
         async with self._database.read() as db:
@@ -194,7 +198,7 @@ class AttachActions:
             await attachments.check_no_server(db, self._service, call, one)
         await self._drop(row, one)
 
-    async def initialize(self, call: Call) -> dict[str, Any]:
+    async def initialize(self, call: ApiRequest) -> dict[str, Any]:
         """How to reach it."""
         connector = call.body["os-initialize_connection"]["connector"]
         async with self._database.write() as db:
@@ -216,7 +220,7 @@ class AttachActions:
             await attachments.connected(db, self._service, one, connector, export)
         return {"connection_info": export["connection"]}
 
-    async def terminate(self, call: Call) -> None:
+    async def terminate(self, call: ApiRequest) -> None:
         """Nobody reaches it that way any more."""
         connector = call.body["os-terminate_connection"]["connector"]
         async with self._database.read() as db:

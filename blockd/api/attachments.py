@@ -8,24 +8,24 @@ from typing import Any
 from blockd.access import about, allowed, own_project, row_of
 from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both
-from blockd.api.schemas import CONNECTOR, nothing, one, uuid
+from blockd.api.schemas import CONNECTOR, nothing, single_key_body, uuid
 from blockd.db import attachments, volumes
 from blockd.operations import export_placement
 from blockd.service import Service
 from blockd.times import instant_or_none
 from core.api.action import Action, Actions
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Shape, choice, nullable
+from core.api.schema import ObjectSchema, choice, nullable
 from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE = attachments.TABLE
 SINCE = (3, 27)
-CREATE = one(
+CREATE = single_key_body(
     "attachment",
-    Shape(
+    ObjectSchema(
         {
             "volume_uuid": uuid,
             "instance_uuid": nullable(uuid),
@@ -36,8 +36,9 @@ CREATE = one(
         more=False,
     ),
 )
-UPDATE = one(
-    "attachment", Shape({"connector": replace(CONNECTOR, least=1)}, ["connector"], more=False)
+UPDATE = single_key_body(
+    "attachment",
+    ObjectSchema({"connector": replace(CONNECTOR, least=1)}, ["connector"], more=False),
 )
 FILTERS = {
     "volume_id": "volume_id",
@@ -69,7 +70,7 @@ def shown(row: Row) -> dict[str, Any]:
     }
 
 
-def known_to(call: Call, row: Row) -> Row:
+def known_to(call: ApiRequest, row: Row) -> Row:
     """An attachment with the way to its volume only for who needs it: whoever has the way can write there.
 
     Who opens the way is told it then. Afterwards, that of a server is the business of services and administrators, and any other that
@@ -106,34 +107,34 @@ class Attachments:
             ]
         )
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         name = call.variables["attachment_id"]
         return await allowed(db, call, TABLE, name, "Volume attachment")
 
-    async def _page(self, db: Connection, call: Call) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
         return await page(db, call, LISTING, *owned(call, TABLE))
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Brief."""
         async with self._database.read() as db:
             found = await self._page(db, call)
         return answer(call, "attachments", found, map(brief, found.rows), counts=False)
 
-    async def detail(self, call: Call) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """With everything."""
         async with self._database.read() as db:
             found = await self._page(db, call)
         views = [shown(known_to(call, row)) for row in found.rows]
         return answer(call, "attachments", found, views, counts=False)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an attachment."""
         async with self._database.read() as db:
             row = await self._row(db, call)
         return {"attachment": shown(known_to(call, row))}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Reserve a volume; with a connector, open the way to it at once."""
         given = call.part("attachment")
         call.allow(of={"project_id": own_project(call)})
@@ -167,7 +168,7 @@ class Attachments:
                 await attachments.give_up(self._service, row)
             raise
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Say from where it will be used, and get the way to it."""
         connector = call.part("attachment")["connector"]
         async with self._database.read() as db:
@@ -181,14 +182,14 @@ class Attachments:
         attachments.check_host(volume, others, connector.get("host"))
         return {"attachment": shown(await self._connect(volume, row, connector, made=False))}
 
-    async def complete(self, call: Call) -> None:
+    async def complete(self, call: ApiRequest) -> None:
         """It is in use."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await attachments.check_no_server(db, self._service, call, row)
             await attachments.complete(db, self._service, row)
 
-    async def delete(self, call: Call) -> dict[str, Any]:
+    async def delete(self, call: ApiRequest) -> dict[str, Any]:
         """Close the way; the volume is free once no other attachment is left."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -200,7 +201,7 @@ class Attachments:
             left = await volumes.attachments_of(db, row["volume_id"])
         return {"attachments": [brief(one_of) for one_of in left]}
 
-    async def _check_caller(self, call: Call, row: Row) -> None:
+    async def _check_caller(self, call: ApiRequest, row: Row) -> None:
         """CVE-2023-2088: what an instance uses is detached by the compute service, not behind its back."""
         if row["instance_id"] is None or row["status"] != "attached":
             return

@@ -17,17 +17,17 @@ from blockd.fault import absent
 from blockd.service import BACKEND, ZONE, Service
 from blockd.tables import service as service_tables
 from blockd.times import instant
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import OWN, Route
-from core.api.schema import Shape, nullable, text
+from core.api.schema import ObjectSchema, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE = service_tables.service
 SHORT = nullable(text(0, 255))
-TARGET = Shape(
+TARGET = ObjectSchema(
     {"host": SHORT, "cluster": SHORT, "binary": SHORT, "service": SHORT, "disabled_reason": SHORT}
 )
 RULE = "volume_extension:services"
@@ -80,9 +80,9 @@ class Services:
 
     async def _held(self, db: Connection, host: str, binary: str) -> Row | None:
         same = (TABLE.c.host == host, TABLE.c.binary == binary)
-        return await rows.first(db, sa.select(TABLE).where(*same))
+        return await rows.fetch_one(db, sa.select(TABLE).where(*same))
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All services."""
         call.allow()
         wanted_host, wanted = call.query.get("host"), call.query.get("binary")
@@ -99,7 +99,7 @@ class Services:
                 found.append(self._shown(call, binary, host, held or {}))
         return {"services": found}
 
-    def _shown(self, call: Call, binary: str, host: str, held: Row) -> dict[str, Any]:
+    def _shown(self, call: ApiRequest, binary: str, host: str, held: Row) -> dict[str, Any]:
         body: dict[str, Any] = {
             "binary": binary,
             "host": host,
@@ -119,7 +119,7 @@ class Services:
             body["backend_state"] = "up"
         return body
 
-    def _named(self, call: Call) -> tuple[str, str]:
+    def _named(self, call: ApiRequest) -> tuple[str, str]:
         """Host and binary of a body. Raises Fault 400, 404."""
         binary = call.body.get("binary") or call.body.get("service")
         host = call.body.get("host")
@@ -147,7 +147,9 @@ class Services:
             await rows.delete(db, TABLE, TABLE.c.host == host, TABLE.c.binary == binary)
             await rows.insert(db, TABLE, row)
 
-    async def _switch(self, call: Call, *, disabled: bool, reason: str | None) -> dict[str, Any]:
+    async def _switch(
+        self, call: ApiRequest, *, disabled: bool, reason: str | None
+    ) -> dict[str, Any]:
         call.allow()
         host, binary = self._named(call)
         await self._set(host, binary, disabled=disabled, reason=reason)
@@ -162,49 +164,49 @@ class Services:
             body["disabled_reason"] = reason
         return body
 
-    async def enable(self, call: Call) -> dict[str, Any]:
+    async def enable(self, call: ApiRequest) -> dict[str, Any]:
         """Enable one."""
         return await self._switch(call, disabled=False, reason=None)
 
-    async def disable(self, call: Call) -> dict[str, Any]:
+    async def disable(self, call: ApiRequest) -> dict[str, Any]:
         """Disable one."""
         return await self._switch(call, disabled=True, reason=None)
 
-    async def disable_with_reason(self, call: Call) -> dict[str, Any]:
+    async def disable_with_reason(self, call: ApiRequest) -> dict[str, Any]:
         """Disable one and say why."""
         reason = (call.body.get("disabled_reason") or "").strip()
         if not reason:
             raise bad_request("Missing required element 'disabled_reason' in request body.")
         return await self._switch(call, disabled=True, reason=reason)
 
-    async def _freeze(self, call: Call, *, frozen: bool) -> Answer:
+    async def _freeze(self, call: ApiRequest, *, frozen: bool) -> ApiResponse:
         call.allow()
         host = call.body.get("host") or ""
         if host != self._service.host:
             raise bad_request(f"Host {host[:80]} could not be found.")
         reason = "frozen" if frozen else None
         await self._set(host, "cinder-volume", frozen=frozen, disabled=frozen, reason=reason)
-        return Answer(None, 200)
+        return ApiResponse(None, 200)
 
-    async def freeze(self, call: Call) -> Answer:
+    async def freeze(self, call: ApiRequest) -> ApiResponse:
         """No new volumes."""
         return await self._freeze(call, frozen=True)
 
-    async def thaw(self, call: Call) -> Answer:
+    async def thaw(self, call: ApiRequest) -> ApiResponse:
         """New volumes again."""
         return await self._freeze(call, frozen=False)
 
-    async def fail(self, call: Call) -> None:
+    async def fail(self, call: ApiRequest) -> None:
         """There is nothing to fail over to: every copy is active."""
         call.allow()
         raise Fault(501, "Volumes are replicated by the object store; there is no failover.")
 
-    async def log_levels(self, call: Call) -> dict[str, Any]:
+    async def log_levels(self, call: ApiRequest) -> dict[str, Any]:
         """Levels are not changed while running."""
         call.allow()
         return {"log_levels": []}
 
-    async def set_log(self, call: Call) -> None:
+    async def set_log(self, call: ApiRequest) -> None:
         """The same."""
         call.allow()
         raise Fault(501, "Log levels are not changed while running.")
@@ -227,7 +229,7 @@ class Hosts:
             ]
         )
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All hosts."""
         call.allow()
         now = instant(self._service.now_us())
@@ -245,7 +247,7 @@ class Hosts:
             ]
         }
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Totals, and those of each project."""
         call.allow()
         host = call.variables["host_name"]
@@ -311,7 +313,7 @@ class Pools:
             ]
         )
 
-    async def pools(self, call: Call) -> dict[str, Any]:
+    async def pools(self, call: ApiRequest) -> dict[str, Any]:
         """The one pool."""
         call.allow()
         name = call.query.get("name") if call.microversion >= (3, 28) else None
@@ -334,7 +336,7 @@ class Pools:
             }
         return {"pools": [body]}
 
-    async def capabilities(self, call: Call) -> dict[str, Any]:
+    async def capabilities(self, call: ApiRequest) -> dict[str, Any]:
         """What extra specs of a type may say."""
         call.allow()
         host = call.variables["host_name"]
@@ -357,22 +359,22 @@ class Pools:
             },
         }
 
-    async def zones(self, call: Call) -> dict[str, Any]:
+    async def zones(self, call: ApiRequest) -> dict[str, Any]:
         """The one zone."""
         del call
         return {"availabilityZoneInfo": [{"zoneName": ZONE, "zoneState": {"available": True}}]}
 
-    async def clusters(self, call: Call) -> dict[str, Any]:
+    async def clusters(self, call: ApiRequest) -> dict[str, Any]:
         """None: there is nothing to fail over."""
         call.allow()
         return {"clusters": []}
 
-    async def cluster(self, call: Call) -> None:
+    async def cluster(self, call: ApiRequest) -> None:
         """The same."""
         call.allow()
         raise absent("Cluster", call.variables["name"][:80])
 
-    async def cleanup(self, call: Call) -> dict[str, Any]:
+    async def cleanup(self, call: ApiRequest) -> dict[str, Any]:
         """Work that a dead process left is taken over by itself."""
         call.allow()
         return {"cleaning": [], "unavailable": []}

@@ -13,12 +13,12 @@ from blockd.api.paths import both, links
 from blockd.api.schemas import (
     DESCRIPTION,
     NAME,
+    as_bool,
     flag,
     metadata,
     nothing,
-    one,
+    single_key_body,
     stripped,
-    truth,
     uuid,
 )
 from blockd.backup.manifest import About
@@ -29,19 +29,19 @@ from blockd.service import ZONE, Service
 from blockd.states import BackupEvent, SnapshotEvent, VolumeEvent
 from blockd.times import instant, instant_or_none
 from core.api.action import Action, Actions
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Shape, nullable, text
+from core.api.schema import ObjectSchema, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE = backups.TABLE
 CONTAINER = nullable(text(0, 100, pattern=r"[A-Za-z0-9._-]*"))
-CREATE = one(
+CREATE = single_key_body(
     "backup",
-    Shape(
+    ObjectSchema(
         {
             "volume_id": uuid,
             "container": CONTAINER,
@@ -57,18 +57,20 @@ CREATE = one(
         more=False,
     ),
 )
-UPDATE = one(
+UPDATE = single_key_body(
     "backup",
     nullable(
-        Shape(
+        ObjectSchema(
             {"name": NAME, "description": DESCRIPTION, "metadata": nullable(metadata)}, more=False
         )
     ),
 )
-RESTORE = one("restore", nullable(Shape({"volume_id": nullable(uuid), "name": NAME}, more=False)))
-RECORD = one(
+RESTORE = single_key_body(
+    "restore", nullable(ObjectSchema({"volume_id": nullable(uuid), "name": NAME}, more=False))
+)
+RECORD = single_key_body(
     "backup-record",
-    Shape(
+    ObjectSchema(
         {"backup_service": text(1, 255), "backup_url": text(1, 4096)},
         ["backup_service", "backup_url"],
         more=False,
@@ -89,7 +91,7 @@ LISTING = Listing(
 )
 SERVICE = "cinder.backup.drivers.ringstack.RingstackBackupDriver"  # clients expect such a path
 ADMIN = "volume_extension:backup_admin_actions"
-STATUS = Shape({"status": text(1, 255)}, ["status"], more=False)
+STATUS = ObjectSchema({"status": text(1, 255)}, ["status"], more=False)
 
 
 class Record(msgspec.Struct, frozen=True):
@@ -109,7 +111,7 @@ class Record(msgspec.Struct, frozen=True):
     parent_id: str | None = None
 
 
-def brief(call: Call, row: Row) -> dict[str, Any]:
+def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A backup in a list, and in answers to changes."""
     body = {
         "id": row["id"],
@@ -121,7 +123,7 @@ def brief(call: Call, row: Row) -> dict[str, Any]:
     return body
 
 
-def shown(call: Call, row: Row, parents: set[str]) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row, parents: set[str]) -> dict[str, Any]:
     """A backup with its details; `parents` are those that others build on."""
     body: dict[str, Any] = {
         "id": row["id"],
@@ -185,34 +187,34 @@ class Backups:
             ]
         )
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         return await allowed(db, call, TABLE, call.variables["backup_id"], "Backup")
 
-    async def _page(self, db: Connection, call: Call) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
         return await page(db, call, LISTING, *owned(call, TABLE))
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Names and links."""
         async with self._database.read() as db:
             found = await self._page(db, call)
         return answer(call, "backups", found, [brief(call, row) for row in found.rows])
 
-    async def detail(self, call: Call) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """With everything."""
         async with self._database.read() as db:
             found = await self._page(db, call)
             parents = await backups.children_of(db, *(row["id"] for row in found.rows))
         return answer(call, "backups", found, [shown(call, row, parents) for row in found.rows])
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a backup."""
         async with self._database.read() as db:
             row = await self._row(db, call)
             parents = await backups.children_of(db, row["id"])
         return {"backup": shown(call, row, parents)}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Accept a new backup of a volume or of a snapshot of it."""
         given = call.part("backup")
         project_id = own_project(call)
@@ -248,10 +250,12 @@ class Backups:
         return {"backup": brief(call, row)}
 
     def _check_volume(self, given: Row, volume: Row) -> None:
-        forced = truth(given.get("force", False))
+        forced = as_bool(given.get("force", False))
         volumes.check_status(volume, "available", *(["in-use"] if forced else []))
 
-    async def _snapshot(self, db: Connection, call: Call, given: Row, volume: Row) -> Row | None:
+    async def _snapshot(
+        self, db: Connection, call: ApiRequest, given: Row, volume: Row
+    ) -> Row | None:
         if not given.get("snapshot_id"):
             return None
         row = await row_of(db, call, snapshots.TABLE, given["snapshot_id"], "Snapshot")
@@ -261,15 +265,17 @@ class Backups:
             raise bad_request(f"Invalid snapshot: {row['id']} is {row['status']}.")
         return row
 
-    async def _parent(self, db: Connection, call: Call, given: Row, volume: Row) -> Row | None:
-        if not truth(given.get("incremental", False)):
+    async def _parent(
+        self, db: Connection, call: ApiRequest, given: Row, volume: Row
+    ) -> Row | None:
+        if not as_bool(given.get("incremental", False)):
             return None
         parent = await backups.newest_of(db, volume["id"], own_project(call))
         if parent is None:
             raise bad_request("No backups available to do an incremental backup.")
         return parent
 
-    def _new_row(self, call: Call, given: Row, volume: Row, parent: Row | None) -> Row:
+    def _new_row(self, call: ApiRequest, given: Row, volume: Row, parent: Row | None) -> Row:
         backup_id, now_us = self._service.new_id(), self._service.now_us()
         container = given.get("container") or backups.DEFAULT_CONTAINER
         if parent is not None:
@@ -300,7 +306,7 @@ class Backups:
             "data_us": now_us,
         }
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change name, description, metadata."""
         given = call.body["backup"] or {}
         if not given:
@@ -316,14 +322,16 @@ class Backups:
             row = await backups.get(db, row["id"])
         return {"backup": brief(call, row)}
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(self, call: ApiRequest) -> ApiResponse:
         """Accept a removal."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await self._begin_delete(db, call, row, BackupEvent.DELETE)
-        return Answer(None, 202)
+        return ApiResponse(None, 202)
 
-    async def _begin_delete(self, db: Connection, call: Call, row: Row, event: BackupEvent) -> None:
+    async def _begin_delete(
+        self, db: Connection, call: ApiRequest, row: Row, event: BackupEvent
+    ) -> None:
         if await backups.children_of(db, row["id"]):
             raise bad_request("Incremental backups exist for this backup.")
         await backups.begin(db, self._service, row, event)
@@ -331,13 +339,13 @@ class Backups:
             db, self._service, call, "backup.delete", row["id"], deadline_s=backups.DEADLINE_S
         )
 
-    async def force_delete(self, call: Call) -> None:
+    async def force_delete(self, call: ApiRequest) -> None:
         """Whatever its status."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await self._begin_delete(db, call, row, BackupEvent.FORCE_DELETE)
 
-    async def reset(self, call: Call) -> None:
+    async def reset(self, call: ApiRequest) -> None:
         """Set the status by hand."""
         status = call.body["os-reset_status"]["status"]
         if status not in {"available", "error"}:
@@ -347,7 +355,7 @@ class Backups:
             await job_queue.forget(db, row["id"], "backup.delete")
             await backups.change(db, self._service, row["id"], status=status)
 
-    async def restore(self, call: Call) -> dict[str, Any]:
+    async def restore(self, call: ApiRequest) -> dict[str, Any]:
         """Into a volume that is there, or into a new one."""
         given = call.body["restore"] or {}
         owner = ""
@@ -377,7 +385,7 @@ class Backups:
             }
         }
 
-    async def _target(self, db: Connection, call: Call, volume_id: str, row: Row) -> Row:
+    async def _target(self, db: Connection, call: ApiRequest, volume_id: str, row: Row) -> Row:
         volume = await row_of(db, call, volumes.TABLE, volume_id, "Volume")
         call.allow(of=about(volume))
         volumes.check_status(volume, "available")
@@ -387,7 +395,7 @@ class Backups:
             )
         return volume
 
-    async def export(self, call: Call) -> dict[str, Any]:
+    async def export(self, call: ApiRequest) -> dict[str, Any]:
         """A record that another service can import."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -410,7 +418,7 @@ class Backups:
         url = base64.b64encode(msgspec.json.encode(record)).decode()
         return {"backup-record": {"backup_service": SERVICE, "backup_url": url}}
 
-    async def load(self, call: Call) -> dict[str, Any]:
+    async def load(self, call: ApiRequest) -> dict[str, Any]:
         """Take an exported record."""
         project_id = own_project(call)
         call.allow(of={"project_id": project_id})
@@ -450,7 +458,7 @@ def decoded(url: str) -> Record:
     return record
 
 
-def imported(service: Service, call: Call, record: Record) -> Row:
+def imported(service: Service, call: ApiRequest, record: Record) -> Row:
     """The row of an imported backup, whose objects are read where they are.
 
     Some are its parent's, which may be imported later.

@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.version import MICROVERSIONS
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
 
 UPDATED = "2023-08-31T00:00:00Z"  # of the highest microversion
 
 
-def version(call: Call) -> dict[str, Any]:
+def version(call: ApiRequest) -> dict[str, Any]:
     """The one version's entry."""
     return {
         "id": "v3.0",
@@ -42,15 +42,15 @@ class Discovery:
             Route("GET", "/v3/{project_id}/extensions", OWN, self.extensions),
         ]
 
-    async def choices(self, call: Call) -> dict[str, Any]:
+    async def choices(self, call: ApiRequest) -> dict[str, Any]:
         """All versions."""
         return {"versions": [version(call)]}
 
-    async def one(self, call: Call) -> dict[str, Any]:
+    async def one(self, call: ApiRequest) -> dict[str, Any]:
         """Version 3."""
         return {"versions": [version(call)]}
 
-    async def extensions(self, call: Call) -> Answer:
+    async def extensions(self, call: ApiRequest) -> ApiResponse:
         """What version 2 called extensions: all of it is part of version 3."""
         del call
         shown = [
@@ -63,7 +63,7 @@ class Discovery:
             }
             for alias, name in EXTENSIONS.items()
         ]
-        return Answer({"extensions": shown})
+        return ApiResponse({"extensions": shown})
 
 
 EXTENSIONS = {

@@ -5,28 +5,30 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.api.paths import both
-from blockd.api.schemas import one, specs, whole
+from blockd.api.schemas import integer, single_key_body, specs
 from blockd.api.volume_types import readable
 from blockd.db import volume_types
 from blockd.service import Service
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Shape, choice, nullable, text
+from core.api.schema import ObjectSchema, choice, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-MANY = one("extra_specs", specs)
+MANY = single_key_body("extra_specs", specs)
 RULE = "volume_extension:types_extra_specs"
 ENCRYPTION = {
     "provider": text(0, 255),
     "control_location": choice("front-end", "back-end"),
     "cipher": nullable(text(0, 255)),
-    "key_size": nullable(whole(0, 2**31 - 1)),
+    "key_size": nullable(integer(0, 2**31 - 1)),
 }
-CREATE = one("encryption", Shape(ENCRYPTION, ["provider", "control_location"], more=False))
-UPDATE = one("encryption", Shape(ENCRYPTION, more=False))
+CREATE = single_key_body(
+    "encryption", ObjectSchema(ENCRYPTION, ["provider", "control_location"], more=False)
+)
+UPDATE = single_key_body("encryption", ObjectSchema(ENCRYPTION, more=False))
 SEALED = "volume_extension:volume_type_encryption"
 
 
@@ -41,7 +43,7 @@ class ExtraSpecs:
         """What is served."""
         top = "/types/{type_id}/extra_specs"
         single = f"{top}/{{key}}"
-        single_body = Shape({}, least=1)
+        single_body = ObjectSchema({}, least=1)
         return both(
             [
                 Route("GET", top, f"{RULE}:index", self.list),
@@ -52,7 +54,7 @@ class ExtraSpecs:
             ]
         )
 
-    async def _get(self, db: Connection, call: Call) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> Row:
         call.allow(of={"project_id": call.identity.project_id})
         return await volume_types.get(db, call, call.variables["type_id"])
 
@@ -64,13 +66,13 @@ class ExtraSpecs:
         changes = {"extra_specs": new, "updated_us": self._service.now_us()}
         await rows.update(db, volume_types.TABLE, row["id"], changes)
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All of them."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"extra_specs": readable(call, row["extra_specs"])}
 
-    async def add(self, call: Call) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Add some."""
         given = call.part("extra_specs")
         async with self._database.write() as db:
@@ -78,7 +80,7 @@ class ExtraSpecs:
             await self._write(db, row, {**row["extra_specs"], **given})
         return {"extra_specs": given}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         key = call.variables["key"]
         async with self._database.read() as db:
@@ -88,7 +90,7 @@ class ExtraSpecs:
             raise Fault(404, f"Volume Type {row['id']} has no extra spec {key[:80]}.")
         return {key: found[key]}
 
-    async def set(self, call: Call) -> dict[str, Any]:
+    async def set(self, call: ApiRequest) -> dict[str, Any]:
         """Set one."""
         key = call.variables["key"]
         specs(call.body, "extra_specs")
@@ -99,7 +101,7 @@ class ExtraSpecs:
             await self._write(db, row, {**row["extra_specs"], **call.body})
         return call.body
 
-    async def remove(self, call: Call) -> Answer:
+    async def remove(self, call: ApiRequest) -> ApiResponse:
         """Remove one."""
         key = call.variables["key"]
         async with self._database.write() as db:
@@ -108,7 +110,7 @@ class ExtraSpecs:
                 raise Fault(404, f"Volume Type {row['id']} has no extra spec {key[:80]}.")
             left = {name: value for name, value in row["extra_specs"].items() if name != key}
             await self._write(db, row, left)
-        return Answer(None, 202)
+        return ApiResponse(None, 202)
 
 
 class EncryptionTypes:
@@ -132,11 +134,11 @@ class EncryptionTypes:
             ]
         )
 
-    async def _get(self, db: Connection, call: Call) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> Row:
         call.allow(of={"project_id": call.identity.project_id})
         return await volume_types.get(db, call, call.variables["type_id"])
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """All of it; nothing for a type that is not encrypted."""
         async with self._database.read() as db:
             row = await self._get(db, call)
@@ -144,7 +146,7 @@ class EncryptionTypes:
             return {}
         return {"volume_type_id": row["id"], **row["encryption"]}
 
-    async def item(self, call: Call) -> dict[str, Any]:
+    async def item(self, call: ApiRequest) -> dict[str, Any]:
         """One value."""
         name = call.variables["name"]
         async with self._database.read() as db:
@@ -153,7 +155,7 @@ class EncryptionTypes:
             raise Fault(404, f"Volume Type {row['id']} has no encryption spec {name[:80]}.")
         return {name: row["encryption"][name]}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Encrypt the volumes of a type that nobody has yet."""
         given = call.part("encryption")
         async with self._database.write() as db:
@@ -178,7 +180,7 @@ class EncryptionTypes:
         changes = {"encryption": encryption, "updated_us": self._service.now_us()}
         await rows.update(db, volume_types.TABLE, row["id"], changes)
 
-    async def _existing(self, db: Connection, call: Call) -> Row:
+    async def _existing(self, db: Connection, call: ApiRequest) -> Row:
         row = await self._get(db, call)
         encryption = row["encryption"]
         wanted = call.variables["name"]
@@ -186,7 +188,7 @@ class EncryptionTypes:
             raise Fault(404, f"Volume type encryption for type {row['id']} does not exist.")
         return row
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change it while no volume has the type."""
         given = dict(call.part("encryption"))
         if given.get("key_size") is not None:
@@ -196,9 +198,9 @@ class EncryptionTypes:
             await self._write(db, row, {**row["encryption"], **given})
         return {"encryption": given}
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(self, call: ApiRequest) -> ApiResponse:
         """Do not encrypt new volumes of the type."""
         async with self._database.write() as db:
             row = await self._existing(db, call)
             await self._write(db, row, None)
-        return Answer(None, 202)
+        return ApiResponse(None, 202)

@@ -7,16 +7,16 @@ from typing import Any
 from blockd.access import about, allowed, own_project, row_of
 from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both
-from blockd.api.schemas import DESCRIPTION, NAME, one, stripped, uuid
+from blockd.api.schemas import DESCRIPTION, NAME, single_key_body, stripped, uuid
 from blockd.db import groups, job_queue, snapshots, volumes
 from blockd.service import Service
 from blockd.states import SnapshotEvent
 from blockd.times import instant
 from core.api.action import Action, Actions
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import Shape, text
+from core.api.schema import ObjectSchema, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -24,9 +24,11 @@ from core.sql.rows import Row
 TABLE = groups.SNAPSHOTS
 SINCE = (3, 14)
 NAMES = {"name": NAME, "description": DESCRIPTION}
-CREATE = one("group_snapshot", Shape({**NAMES, "group_id": uuid}, ["group_id"], more=False))
-UPDATE = one("group_snapshot", Shape(NAMES, least=1, more=False))
-STATUS = Shape({"status": text(1, 255)}, ["status"], more=False)
+CREATE = single_key_body(
+    "group_snapshot", ObjectSchema({**NAMES, "group_id": uuid}, ["group_id"], more=False)
+)
+UPDATE = single_key_body("group_snapshot", ObjectSchema(NAMES, least=1, more=False))
+STATUS = ObjectSchema({"status": text(1, 255)}, ["status"], more=False)
 STATUSES = frozenset({"creating", "available", "deleting", "error", "error_deleting", "updating"})
 LISTING = Listing(
     TABLE,
@@ -46,7 +48,7 @@ def brief(row: Row) -> dict[str, Any]:
     return {"id": row["id"], "name": row["name"]}
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """With its details."""
     body = {
         "id": row["id"],
@@ -90,34 +92,34 @@ class GroupSnapshots:
             ]
         )
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         name = call.variables["group_snapshot_id"]
         return await allowed(db, call, TABLE, name, "Group snapshot")
 
-    async def _page(self, db: Connection, call: Call) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
         return await page(db, call, LISTING, *owned(call, TABLE))
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Names."""
         async with self._database.read() as db:
             found = await self._page(db, call)
         return answer(call, "group_snapshots", found, map(brief, found.rows), counts=False)
 
-    async def detail(self, call: Call) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """With everything."""
         async with self._database.read() as db:
             found = await self._page(db, call)
         bodies = [shown(call, row) for row in found.rows]
         return answer(call, "group_snapshots", found, bodies, counts=False)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show one."""
         async with self._database.read() as db:
             row = await self._row(db, call)
         return {"group_snapshot": shown(call, row)}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Accept a new one: a snapshot of every volume, at one cut."""
         given = call.part("group_snapshot")
         call.allow(of={"project_id": own_project(call)})
@@ -151,7 +153,7 @@ class GroupSnapshots:
             await job_queue.add(db, self._service, call, "group_snapshot.create", row["id"])
         return {"group_snapshot": {**brief(row), "group_type_id": row["group_type_id"]}}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change name or description."""
         given = call.part("group_snapshot")
         changes: Row = {name: stripped(value) for name, value in given.items()}
@@ -161,7 +163,7 @@ class GroupSnapshots:
             await rows.update(db, TABLE, row["id"], changes)
         return {"group_snapshot": shown(call, {**row, **changes})}
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(self, call: ApiRequest) -> ApiResponse:
         """Accept a removal, with all its snapshots."""
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -178,9 +180,9 @@ class GroupSnapshots:
                 row["id"],
                 deadline_s=job_queue.REMOVE_S,
             )
-        return Answer(None, 202)
+        return ApiResponse(None, 202)
 
-    async def reset(self, call: Call) -> None:
+    async def reset(self, call: ApiRequest) -> None:
         """Set the status by hand."""
         status = call.body["reset_status"]["status"].lower()
         if status not in STATUSES:

@@ -9,14 +9,14 @@ import sqlalchemy as sa
 from blockd.api.listing import Listing, answer, page
 from blockd.api.listing import truth as asked
 from blockd.api.paths import both
-from blockd.api.schemas import FULL_NAME, flag, one, specs, stripped, truth
+from blockd.api.schemas import FULL_NAME, as_bool, flag, single_key_body, specs, stripped
 from blockd.db import groups
 from blockd.fault import absent
 from blockd.service import Service
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Shape, nullable, text
+from core.api.schema import ObjectSchema, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -24,9 +24,9 @@ from core.sql.rows import Row
 TABLE = groups.TYPES
 SINCE = (3, 11)
 DESCRIPTION = nullable(text(0, 255))
-CREATE = one(
+CREATE = single_key_body(
     "group_type",
-    Shape(
+    ObjectSchema(
         {
             "name": FULL_NAME,
             "description": DESCRIPTION,
@@ -37,17 +37,19 @@ CREATE = one(
         more=False,
     ),
 )
-UPDATE = one(
+UPDATE = single_key_body(
     "group_type",
-    Shape({"name": nullable(FULL_NAME), "description": DESCRIPTION, "is_public": flag}, more=False),
+    ObjectSchema(
+        {"name": nullable(FULL_NAME), "description": DESCRIPTION, "is_public": flag}, more=False
+    ),
 )
-SPECS = one("group_specs", specs)
+SPECS = single_key_body("group_specs", specs)
 LISTING = Listing(TABLE, {"name": "name"}, {"id": "id", "name": "name", "created_at": "created_us"})
 RULE, SPEC_RULE = "group:group_types", "group:group_types_specs"
 READ = "group:get_all"  # whoever may see groups may see their types
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A group type as clients see it."""
     body = {name: row[name] for name in ("id", "name", "description", "is_public")}
     if call.may("group:access_group_types_specs"):
@@ -67,7 +69,7 @@ class GroupTypes:
         top, single = "/group_types", "/group_types/{group_type_id}"
         inner = f"{single}/group_specs"
         item = f"{inner}/{{key}}"
-        item_body = Shape({}, least=1)
+        item_body = ObjectSchema({}, least=1)
         return both(
             [
                 Route("GET", top, READ, self.list, since=SINCE),
@@ -84,7 +86,7 @@ class GroupTypes:
             ]
         )
 
-    async def _get(self, db: Connection, call: Call) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> Row:
         call.allow(of={"project_id": call.identity.project_id})
         name = call.variables["group_type_id"]
         row = await rows.by_id(db, TABLE, name)
@@ -92,7 +94,7 @@ class GroupTypes:
             raise absent("Group type", name[:80])
         return row
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """The public ones; an administrator may ask for others."""
         call.allow(of={"project_id": call.identity.project_id})
         public = call.query.get("is_public")
@@ -105,7 +107,7 @@ class GroupTypes:
         bodies = [shown(call, row) for row in found.rows]
         return answer(call, "group_types", found, bodies, counts=False)
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add one."""
         call.allow()
         given = call.part("group_type")
@@ -113,7 +115,7 @@ class GroupTypes:
             "id": self._service.new_id(),
             "name": str(stripped(given["name"])),
             "description": given.get("description"),
-            "is_public": truth(given.get("is_public", True)),
+            "is_public": as_bool(given.get("is_public", True)),
             "group_specs": given.get("group_specs") or {},
             "created_us": self._service.now_us(),
             "updated_us": None,
@@ -123,7 +125,7 @@ class GroupTypes:
             await rows.insert(db, TABLE, row)
         return {"group_type": shown(call, row)}
 
-    async def default(self, call: Call) -> dict[str, Any]:
+    async def default(self, call: ApiRequest) -> dict[str, Any]:
         """The one whose snapshots are one cut."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
@@ -132,13 +134,13 @@ class GroupTypes:
             raise Fault(404, "Default group type can not be found.")
         return {"group_type": shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show one."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"group_type": shown(call, row)}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change name, description or publicity."""
         given = call.part("group_type")
         changes: Row = {}
@@ -147,7 +149,7 @@ class GroupTypes:
         if given.get("description") is not None:
             changes["description"] = given["description"]
         if "is_public" in given:
-            changes["is_public"] = truth(given["is_public"])
+            changes["is_public"] = as_bool(given["is_public"])
         if not changes:
             raise bad_request("Specify group type name, description or is_public.")
         async with self._database.write() as db:
@@ -161,22 +163,22 @@ class GroupTypes:
         changes = {**changes, "updated_us": self._service.now_us()}
         await rows.update(db, TABLE, row["id"], changes)
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(self, call: ApiRequest) -> ApiResponse:
         """Remove one that no group has."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             if await groups.type_in_use(db, row["id"]):
                 raise bad_request("Target group type is still in use.")
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-        return Answer(None, 202)
+        return ApiResponse(None, 202)
 
-    async def specs(self, call: Call) -> dict[str, Any]:
+    async def specs(self, call: ApiRequest) -> dict[str, Any]:
         """All specs."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"group_specs": row["group_specs"]}
 
-    async def add(self, call: Call) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Add some."""
         given = call.part("group_specs")
         async with self._database.write() as db:
@@ -184,7 +186,7 @@ class GroupTypes:
             await self._write(db, row, {"group_specs": {**row["group_specs"], **given}})
         return {"group_specs": given}
 
-    async def item(self, call: Call) -> dict[str, Any]:
+    async def item(self, call: ApiRequest) -> dict[str, Any]:
         """One spec."""
         key = call.variables["key"]
         async with self._database.read() as db:
@@ -193,7 +195,7 @@ class GroupTypes:
             raise Fault(404, f"Group Type {row['id']} has no spec {key[:80]}.")
         return {key: row["group_specs"][key]}
 
-    async def set(self, call: Call) -> dict[str, Any]:
+    async def set(self, call: ApiRequest) -> dict[str, Any]:
         """Set one."""
         key = call.variables["key"]
         specs(call.body, "group_specs")
@@ -204,7 +206,7 @@ class GroupTypes:
             await self._write(db, row, {"group_specs": {**row["group_specs"], **call.body}})
         return call.body
 
-    async def unset(self, call: Call) -> Answer:
+    async def unset(self, call: ApiRequest) -> ApiResponse:
         """Remove one."""
         key = call.variables["key"]
         async with self._database.write() as db:
@@ -213,4 +215,4 @@ class GroupTypes:
                 raise Fault(404, f"Group Type {row['id']} has no spec {key[:80]}.")
             left = {name: value for name, value in row["group_specs"].items() if name != key}
             await self._write(db, row, {"group_specs": left})
-        return Answer(None, 202)
+        return ApiResponse(None, 202)

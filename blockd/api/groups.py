@@ -8,26 +8,26 @@ from blockd.access import about, allowed, own_project, row_of
 from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.listing import truth as asked
 from blockd.api.paths import both
-from blockd.api.schemas import DESCRIPTION, NAME, flag, one, stripped, truth, uuid
+from blockd.api.schemas import DESCRIPTION, NAME, as_bool, flag, single_key_body, stripped, uuid
 from blockd.db import groups, job_queue, quotas, volumes
 from blockd.operations import create_volume, delete_volume
 from blockd.service import ZONE, Service
 from blockd.states import VolumeEvent
 from blockd.times import instant
 from core.api.action import Action, Actions
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Shape, anything, array, nullable, text
+from core.api.schema import ObjectSchema, any_value, array, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
 TABLE = groups.TABLE
 SINCE = (3, 13)
-CREATE = one(
+CREATE = single_key_body(
     "group",
-    Shape(
+    ObjectSchema(
         {
             "name": NAME,
             "description": DESCRIPTION,
@@ -39,9 +39,9 @@ CREATE = one(
         more=False,
     ),
 )
-UPDATE = one(
+UPDATE = single_key_body(
     "group",
-    Shape(
+    ObjectSchema(
         {
             "name": NAME,
             "description": DESCRIPTION,
@@ -52,7 +52,7 @@ UPDATE = one(
         more=False,
     ),
 )
-FROM = Shape(
+FROM = ObjectSchema(
     {
         "name": NAME,
         "description": DESCRIPTION,
@@ -61,8 +61,8 @@ FROM = Shape(
     },
     more=False,
 )
-DELETE = Shape({"delete-volumes": flag}, more=False)
-STATUS = Shape({"status": text(1, 255)}, ["status"], more=False)
+DELETE = ObjectSchema({"delete-volumes": flag}, more=False)
+STATUS = ObjectSchema({"status": text(1, 255)}, ["status"], more=False)
 STATUSES = frozenset(
     {"creating", "available", "deleting", "error", "error_deleting", "updating", "in-use"}
 )
@@ -84,7 +84,7 @@ def brief(row: Row) -> dict[str, Any]:
     return {"id": row["id"], "name": row["name"]}
 
 
-def shown(call: Call, row: Row, members: list[Row] | None) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row, members: list[Row] | None) -> dict[str, Any]:
     """A group with its details."""
     body: dict[str, Any] = {
         "id": row["id"],
@@ -119,7 +119,7 @@ class Groups:
         """What is served."""
         top, single = "/groups", "/groups/{group_id}"
         replicate = [
-            Action(name, f"group:{name}", self.replicate, 202, anything, since=(3, 38))
+            Action(name, f"group:{name}", self.replicate, 202, any_value, since=(3, 38))
             for name in (
                 "enable_replication",
                 "disable_replication",
@@ -152,20 +152,20 @@ class Groups:
             ]
         )
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         return await allowed(db, call, TABLE, call.variables["group_id"], "Group")
 
-    async def _page(self, db: Connection, call: Call) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
         return await page(db, call, LISTING, *owned(call, TABLE))
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Names."""
         async with self._database.read() as db:
             found = await self._page(db, call)
         return answer(call, "groups", found, map(brief, found.rows), counts=False)
 
-    async def detail(self, call: Call) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """With everything."""
         with_volumes = asked(call.query.get("list_volume") or "false", "list_volume")
         async with self._database.read() as db:
@@ -176,7 +176,7 @@ class Groups:
             ]
         return answer(call, "groups", found, bodies, counts=False)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a group."""
         with_volumes = asked(call.query.get("list_volume") or "false", "list_volume")
         async with self._database.read() as db:
@@ -184,7 +184,7 @@ class Groups:
             members = await groups.volumes_of(db, row["id"]) if with_volumes else None
         return {"group": shown(call, row, members)}
 
-    def _new_row(self, call: Call, given: Row, **columns: Any) -> Row:
+    def _new_row(self, call: ApiRequest, given: Row, **columns: Any) -> Row:
         return {
             "id": self._service.new_id(),
             "project_id": own_project(call),
@@ -199,7 +199,7 @@ class Groups:
             **columns,
         }
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """An empty group: it is there at once."""
         given = call.part("group")
         call.allow(of={"project_id": own_project(call)})
@@ -225,7 +225,7 @@ class Groups:
             await rows.insert(db, TABLE, row)
         return {"group": brief(row)}
 
-    async def copy(self, call: Call) -> dict[str, Any]:
+    async def copy(self, call: ApiRequest) -> dict[str, Any]:
         """A group whose volumes begin as those of a group snapshot, or of another group."""
         given = call.body["create-from-src"]
         pin_id, source_id = given.get("group_snapshot_id"), given.get("source_group_id")
@@ -266,7 +266,7 @@ class Groups:
             )
         return {"group": brief(row)}
 
-    async def update(self, call: Call) -> None:
+    async def update(self, call: ApiRequest) -> None:
         """Change name, description, and which volumes belong to it."""
         given = call.part("group")
         changes: Row = {
@@ -289,7 +289,7 @@ class Groups:
                 await volumes.change(db, self._service, name, group_id=None)
             await groups.change(db, self._service, row["id"], **changes)
 
-    async def _join(self, db: Connection, call: Call, row: Row, name: str) -> None:
+    async def _join(self, db: Connection, call: ApiRequest, row: Row, name: str) -> None:
         volume = await row_of(db, call, volumes.TABLE, name, "Volume")
         if volume["group_id"] == row["id"]:
             return
@@ -302,9 +302,9 @@ class Groups:
             raise bad_request(f"Group {row['id']} does not take volumes of the type of {name}.")
         await volumes.change(db, self._service, name, group_id=row["id"])
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(self, call: ApiRequest) -> ApiResponse:
         """Remove it; its volumes as well if that is said."""
-        with_volumes = truth(call.body["delete"].get("delete-volumes", False))
+        with_volumes = as_bool(call.body["delete"].get("delete-volumes", False))
         async with self._database.write() as db:
             row = await self._row(db, call)
             members = await groups.volumes_of(db, row["id"])
@@ -322,9 +322,9 @@ class Groups:
             await job_queue.add(
                 db, self._service, call, "group.delete", row["id"], deadline_s=job_queue.REMOVE_S
             )
-        return Answer(None, 202)
+        return ApiResponse(None, 202)
 
-    async def reset(self, call: Call) -> None:
+    async def reset(self, call: ApiRequest) -> None:
         """Set the status by hand."""
         status = call.body["reset_status"]["status"].lower()
         if status not in STATUSES:
@@ -333,7 +333,7 @@ class Groups:
             row = await self._row(db, call)
             await groups.change(db, self._service, row["id"], status=status)
 
-    async def replicate(self, call: Call) -> None:
+    async def replicate(self, call: ApiRequest) -> None:
         """The object store replicates; there is no second site."""
         async with self._database.read() as db:
             row = await self._row(db, call)

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.access import allowed
-from blockd.api.schemas import metadata, nothing, one
+from blockd.api.schemas import metadata, nothing, single_key_body
 from blockd.db import volumes
 from blockd.service import Service
 from core.api.action import Action
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.schema import text
 from core.sql.database import Connection
@@ -31,22 +31,22 @@ class ImageMetadata:
                 f"{rule}:set",
                 self.set,
                 200,
-                one("metadata", metadata),
+                single_key_body("metadata", metadata),
             ),
             Action(
                 "os-unset_image_metadata",
                 f"{rule}:remove",
                 self.unset,
                 200,
-                one("key", text(1, 255)),
+                single_key_body("key", text(1, 255)),
             ),
             Action("os-show_image_metadata", f"{rule}:show", self.show, 200, nothing),
         ]
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         return await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
 
-    async def set(self, call: Call) -> dict[str, Any]:
+    async def set(self, call: ApiRequest) -> dict[str, Any]:
         """Add to it."""
         async with self._service.database.write() as db:
             row = await self._row(db, call)
@@ -56,7 +56,7 @@ class ImageMetadata:
             await volumes.change(db, self._service, row["id"], image_metadata=new)
         return {"metadata": new}
 
-    async def unset(self, call: Call) -> None:
+    async def unset(self, call: ApiRequest) -> None:
         """Remove one item."""
         key = call.body["os-unset_image_metadata"]["key"]
         async with self._service.database.write() as db:
@@ -67,7 +67,7 @@ class ImageMetadata:
             left = {name: value for name, value in old.items() if name != key}
             await volumes.change(db, self._service, row["id"], image_metadata=left)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """All of it."""
         async with self._service.database.read() as db:
             row = await self._row(db, call)

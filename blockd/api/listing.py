@@ -14,7 +14,7 @@ from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.sql import rows
 from core.sql.database import Connection
@@ -55,7 +55,7 @@ def truth(text: str, what: str) -> bool:
     raise bad_request(f"Invalid value '{text[:80]}' for {what}: it is not a boolean.")
 
 
-def whole(call: Call, name: str, most: int) -> int | None:
+def whole(call: ApiRequest, name: str, most: int) -> int | None:
     """A number in a query. Raises Fault 400."""
     raw = call.query.get(name)
     if raw is None:
@@ -65,14 +65,14 @@ def whole(call: Call, name: str, most: int) -> int | None:
     return int(raw)
 
 
-def all_projects(call: Call) -> bool:
+def all_projects(call: ApiRequest) -> bool:
     """Whether an administrator asks for everybody's things."""
     asked = call.query.get("all_tenants") or call.query.get("all_projects")
     admin = call.may("context_is_admin")
     return admin and asked is not None and truth(asked or "1", "all_tenants")
 
 
-def sort_order(call: Call, listing: Listing) -> list[sa.ColumnElement[Any]]:
+def sort_order(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[Any]]:
     """The order asked for; newest first by default. Raises Fault 400."""
     pairs: list[tuple[str, str]] = []
     sort = call.query.get("sort")
@@ -104,7 +104,7 @@ def sort_order(call: Call, listing: Listing) -> list[sa.ColumnElement[Any]]:
     return order
 
 
-def conditions(call: Call, listing: Listing) -> list[sa.ColumnElement[bool]]:
+def conditions(call: ApiRequest, listing: Listing) -> list[sa.ColumnElement[bool]]:
     """The filters among the query's fields that this list knows."""
     found: list[sa.ColumnElement[bool]] = []
     for field, wanted in call.query.fields:
@@ -133,7 +133,7 @@ def _equal(column: sa.Column[Any], wanted: str, field: str) -> sa.ColumnElement[
 
 
 async def page(
-    db: Connection, call: Call, listing: Listing, *where: sa.ColumnElement[bool]
+    db: Connection, call: ApiRequest, listing: Listing, *where: sa.ColumnElement[bool]
 ) -> Page:
     """The page that a query asks for, of the rows that fit `where` and the query's filters.
 
@@ -163,7 +163,7 @@ async def page(
     chosen = ids[start : start + limit]
     by_id = {
         row["id"]: row
-        for row in await rows.rows(
+        for row in await rows.fetch_all(
             db, sa.select(listing.table).where(listing.table.c.id.in_(chosen))
         )
     }
@@ -171,7 +171,7 @@ async def page(
     return Page([by_id[name] for name in chosen], len(ids), more)
 
 
-def objects_wanted(call: Call, listing: Listing) -> dict[str, dict[str, str]]:
+def objects_wanted(call: ApiRequest, listing: Listing) -> dict[str, dict[str, str]]:
     """Columns with objects, and the keys and values that they must hold. Raises Fault 400."""
     found: dict[str, dict[str, str]] = {}
     for field, column in OBJECT_FILTERS.items():
@@ -200,7 +200,7 @@ async def _lost_marker(db: Connection, listing: Listing, marker: str) -> Fault:
 
 
 def answer(
-    call: Call,
+    call: ApiRequest,
     name: str,
     found: Page,
     shown: Iterable[dict[str, Any]],
@@ -222,13 +222,13 @@ def answer(
     return body
 
 
-def prefix_of(call: Call) -> str:
+def prefix_of(call: ApiRequest) -> str:
     """The part of the request's path that the API's public address holds already."""
     return "/" + call.base.split("://", 1)[-1].partition("/")[2]
 
 
 def owned(
-    call: Call, table: sa.Table, *more: sa.ColumnElement[bool]
+    call: ApiRequest, table: sa.Table, *more: sa.ColumnElement[bool]
 ) -> Sequence[sa.ColumnElement[bool]]:
     """Conditions for the rows that a caller may list: their project's, or all for an administrator who asks."""
     if all_projects(call):

@@ -9,20 +9,20 @@ from typing import Any
 from blockd.access import own_project
 from blockd.api.listing import whole
 from blockd.api.paths import both
-from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, one, stripped, uuid
+from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
 from blockd.api.snapshots import shown as snapshot_shown
 from blockd.api.volume_view import context_of, full
 from blockd.operations import manage_existing
 from blockd.service import Service
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import Shape, nullable, plain_object, text
+from core.api.schema import ObjectSchema, any_object, nullable, text
 
 SHORT = nullable(text(0, 255))
-VOLUME = one(
+VOLUME = single_key_body(
     "volume",
-    Shape(
+    ObjectSchema(
         {
             "name": NAME,
             "description": DESCRIPTION,
@@ -32,20 +32,20 @@ VOLUME = one(
             "availability_zone": SHORT,
             "host": text(1, 255),
             "cluster": SHORT,
-            "ref": plain_object,
+            "ref": any_object,
         },
         ["ref", "host"],
     ),
 )
-SNAPSHOT = one(
+SNAPSHOT = single_key_body(
     "snapshot",
-    Shape(
+    ObjectSchema(
         {
             "name": NAME,
             "description": DESCRIPTION,
             "volume_id": uuid,
             "metadata": nullable(metadata),
-            "ref": plain_object,
+            "ref": any_object,
         },
         ["ref", "volume_id"],
     ),
@@ -85,7 +85,7 @@ class Management:
             ]
         return both(found)
 
-    async def take_volume(self, call: Call) -> dict[str, Any]:
+    async def take_volume(self, call: ApiRequest) -> dict[str, Any]:
         """Take a volume of the library back."""
         call.allow(of={"project_id": own_project(call)})
         given = {**call.part("volume")}
@@ -96,7 +96,7 @@ class Management:
         # as in Cinder: it begins as what it is on its way to
         return {"volume": full(call, {**row, "status": "creating"}, context)}
 
-    async def take_snapshot(self, call: Call) -> dict[str, Any]:
+    async def take_snapshot(self, call: ApiRequest) -> dict[str, Any]:
         """Take a snapshot of the library back."""
         call.allow(of={"project_id": own_project(call)})
         given = call.part("snapshot")
@@ -105,7 +105,7 @@ class Management:
             row = await manage_existing.take_snapshot(db, self._service, call, given, info)
         return {"snapshot": snapshot_shown(call, row)}
 
-    def _page(self, call: Call, found: list[dict[str, Any]]) -> list[dict[str, Any]]:
+    def _page(self, call: ApiRequest, found: list[dict[str, Any]]) -> list[dict[str, Any]]:
         call.allow()
         host = call.query.get("host")
         if host is None:
@@ -122,23 +122,23 @@ class Management:
             start += names.index(last) + 1
         return found[start : start + (PAGE_MAX if limit is None else min(limit, PAGE_MAX))]
 
-    async def volumes(self, call: Call) -> dict[str, Any]:
+    async def volumes(self, call: ApiRequest) -> dict[str, Any]:
         """What could be taken back."""
         body = await self.volumes_detail(call)
         return {"manageable-volumes": [brief(one_of) for one_of in body["manageable-volumes"]]}
 
-    async def volumes_detail(self, call: Call) -> dict[str, Any]:
+    async def volumes_detail(self, call: ApiRequest) -> dict[str, Any]:
         """With everything."""
         async with self._database.read() as db:
             found = await manage_existing.manageable_volumes(db)
         return {"manageable-volumes": self._page(call, found)}
 
-    async def snapshots(self, call: Call) -> dict[str, Any]:
+    async def snapshots(self, call: ApiRequest) -> dict[str, Any]:
         """What could be taken back."""
         body = await self.snapshots_detail(call)
         return {"manageable-snapshots": [brief(one_of) for one_of in body["manageable-snapshots"]]}
 
-    async def snapshots_detail(self, call: Call) -> dict[str, Any]:
+    async def snapshots_detail(self, call: ApiRequest) -> dict[str, Any]:
         """With everything."""
         call.allow()
         async with self._database.read() as db:

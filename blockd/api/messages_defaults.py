@@ -12,15 +12,15 @@ from blockd.api import snapshots as snapshots_api
 from blockd.api import volumes as volumes_api
 from blockd.api.listing import Listing, answer, owned, page
 from blockd.api.paths import both, links
-from blockd.api.schemas import one
+from blockd.api.schemas import single_key_body
 from blockd.db import messages, volume_types, volumes
 from blockd.fault import absent
 from blockd.service import Service
 from blockd.times import instant
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault
 from core.api.route import OWN, Route
-from core.api.schema import Shape, text
+from core.api.schema import ObjectSchema, text
 from core.sql import rows
 from core.sql.rows import Row
 
@@ -44,7 +44,9 @@ MESSAGES = Listing(
         "request_id": "request_id",
     },
 )
-DEFAULT = one("default_type", Shape({"volume_type": text(1, 255)}, ["volume_type"], more=False))
+DEFAULT = single_key_body(
+    "default_type", ObjectSchema({"volume_type": text(1, 255)}, ["volume_type"], more=False)
+)
 RULE = "volume_extension:default"
 
 
@@ -66,7 +68,7 @@ class Messages:
             ]
         )
 
-    def _shown(self, call: Call, row: Row) -> dict[str, Any]:
+    def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         return {
             "id": row["id"],
             "event_id": row["event_id"],
@@ -80,7 +82,7 @@ class Messages:
             "links": links(call, "messages", row["id"]),
         }
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All of a project."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
@@ -88,14 +90,14 @@ class Messages:
         shown = [self._shown(call, row) for row in found.rows]
         return answer(call, "messages", found, shown, counts=False)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         async with self._database.read() as db:
             name = call.variables["message_id"]
             row = await allowed(db, call, messages.TABLE, name, "Message")
         return {"message": self._shown(call, row)}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Forget one."""
         async with self._database.write() as db:
             name = call.variables["message_id"]
@@ -113,7 +115,7 @@ class ResourceFilters:
         """What is served."""
         return both([Route("GET", "/resource_filters", OWN, self.list, since=(3, 33))])
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All, or those of one kind."""
         wanted = call.query.get("resource")
         known: dict[str, list[str]] = {
@@ -155,29 +157,29 @@ class DefaultTypes:
             ]
         )
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All projects that have one."""
         call.allow()
         table = volume_types.DEFAULT
         async with self._database.read() as db:
-            found = await rows.rows(db, sa.select(table).order_by(table.c.project_id))
+            found = await rows.fetch_all(db, sa.select(table).order_by(table.c.project_id))
         return {
             "default_types": [
                 {"project_id": row["project_id"], "volume_type_id": row["type_id"]} for row in found
             ]
         }
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """That of one project."""
         call.allow()
         target_id, table = call.variables["target_id"], volume_types.DEFAULT
         async with self._database.read() as db:
-            row = await rows.first(db, sa.select(table).where(table.c.project_id == target_id))
+            row = await rows.fetch_one(db, sa.select(table).where(table.c.project_id == target_id))
         if row is None:
             raise Fault(404, f"Default type for project {target_id[:80]} not found.")
         return {"default_type": {"project_id": target_id, "volume_type_id": row["type_id"]}}
 
-    async def set(self, call: Call) -> dict[str, Any]:
+    async def set(self, call: ApiRequest) -> dict[str, Any]:
         """Choose it."""
         call.allow()
         target_id, table = named_project(call), volume_types.DEFAULT
@@ -187,7 +189,7 @@ class DefaultTypes:
             await rows.insert(db, table, {"project_id": target_id, "type_id": kind["id"]})
         return {"default_type": {"project_id": target_id, "volume_type_id": kind["id"]}}
 
-    async def unset(self, call: Call) -> None:
+    async def unset(self, call: ApiRequest) -> None:
         """As everybody's."""
         call.allow()
         table = volume_types.DEFAULT
@@ -211,7 +213,7 @@ class VolumeEncryption:
             ]
         )
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Nothing but `encryption_key_id` (null) for one that is not."""
         async with self._database.read() as db:
             name = call.variables["volume_id"]
@@ -228,10 +230,10 @@ class VolumeEncryption:
             "control_location": specs.get("control_location"),
         }
 
-    async def item(self, call: Call) -> Answer:
+    async def item(self, call: ApiRequest) -> ApiResponse:
         """One value, as text."""
         found, name = await self.show(call), call.variables["name"]
         if name not in found:
             raise absent("Encryption item", name[:80])
         text_type = (("Content-Type", "text/plain; charset=UTF-8"),)
-        return Answer(str(found[name] or "").encode(), 200, text_type)
+        return ApiResponse(str(found[name] or "").encode(), 200, text_type)

@@ -8,18 +8,18 @@ import sqlalchemy as sa
 
 from blockd.access import allowed
 from blockd.api.paths import both
-from blockd.api.schemas import metadata, one
+from blockd.api.schemas import metadata, single_key_body
 from blockd.db import snapshots, volumes
 from blockd.service import Service
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
-MANY = one("metadata", metadata)
-SINGLE = one("meta", metadata)
+MANY = single_key_body("metadata", metadata)
+SINGLE = single_key_body("meta", metadata)
 
 
 class Kind(NamedTuple):
@@ -78,7 +78,7 @@ class Metadata:
             ]
         )
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         owner_id = call.variables["owner_id"]
         return await allowed(db, call, self._kind.table, owner_id, self._kind.what)
 
@@ -87,12 +87,12 @@ class Metadata:
         changes = {"metadata": new, "updated_us": self._service.now_us()}
         await rows.update(db, self._kind.table, row["id"], changes)
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All of it."""
         async with self._database.read() as db:
             return {"metadata": (await self._row(db, call))["metadata"]}
 
-    async def add(self, call: Call) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Add to it."""
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -100,14 +100,14 @@ class Metadata:
             await self._write(db, row, new)
         return {"metadata": new}
 
-    async def replace(self, call: Call) -> dict[str, Any]:
+    async def replace(self, call: ApiRequest) -> dict[str, Any]:
         """Put something else in its place."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await self._write(db, row, call.part("metadata"))
         return {"metadata": call.part("metadata")}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One item."""
         key = call.variables["key"]
         async with self._database.read() as db:
@@ -116,7 +116,7 @@ class Metadata:
             raise Fault(404, f"Metadata item {key[:80]} was not found.")
         return {"meta": {key: row["metadata"][key]}}
 
-    async def set(self, call: Call) -> dict[str, Any]:
+    async def set(self, call: ApiRequest) -> dict[str, Any]:
         """Set one item."""
         given, key = call.part("meta"), call.variables["key"]
         if list(given) != [key]:
@@ -126,7 +126,7 @@ class Metadata:
             await self._write(db, row, {**row["metadata"], **given})
         return {"meta": given}
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """Remove one item."""
         key = call.variables["key"]
         async with self._database.write() as db:

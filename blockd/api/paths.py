@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from functools import wraps
 from typing import Any
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Handler, Route
 
@@ -25,7 +25,7 @@ def within_project(handler: Handler) -> Handler:
     """Refuse a path that names another project than the token's."""
 
     @wraps(handler)
-    async def checked(call: Call) -> Any:
+    async def checked(call: ApiRequest) -> Any:
         own = call.identity.project_id
         named = call.variables.setdefault("project_id", own)
         if named != own and named.replace("-", "") != own:
@@ -36,7 +36,7 @@ def within_project(handler: Handler) -> Handler:
     return checked
 
 
-def links(call: Call, *segments: str) -> list[dict[str, str]]:
+def links(call: ApiRequest, *segments: str) -> list[dict[str, str]]:
     """The links of one thing: with the version, and without as a bookmark."""
     own = call.identity.project_id
     inner = (own, *segments) if own else segments

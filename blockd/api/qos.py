@@ -10,14 +10,14 @@ import sqlalchemy as sa
 from blockd.api.listing import Listing, answer, page
 from blockd.api.listing import truth as asked
 from blockd.api.paths import both, links
-from blockd.api.schemas import FULL_NAME, one, specs
+from blockd.api.schemas import FULL_NAME, single_key_body, specs
 from blockd.db import volume_types
 from blockd.fault import absent
 from blockd.service import Service
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
-from core.api.schema import Shape, array, text
+from core.api.schema import ObjectSchema, array, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -26,9 +26,9 @@ TABLE = volume_types.QOS
 TYPES = volume_types.TABLE
 RULE = "volume_extension:qos_specs_manage"
 CONSUMERS = ("front-end", "back-end", "both")
-CREATE = one("qos_specs", Shape({"name": FULL_NAME}, ["name"]))
-UPDATE = one("qos_specs", Shape({}, least=1))
-DELETE_KEYS = one("keys", array(text(1, 255)))
+CREATE = single_key_body("qos_specs", ObjectSchema({"name": FULL_NAME}, ["name"]))
+UPDATE = single_key_body("qos_specs", ObjectSchema({}, least=1))
+DELETE_KEYS = single_key_body("keys", array(text(1, 255)))
 LISTING = Listing(
     TABLE,
     {"name": "name", "id": "id", "consumer": "consumer"},
@@ -84,7 +84,7 @@ class QosSpecs:
             ]
         )
 
-    async def _get(self, db: Connection, call: Call) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> Row:
         call.allow()
         name = call.variables["qos_id"]
         row = await rows.by_id(db, TABLE, name)
@@ -92,14 +92,14 @@ class QosSpecs:
             raise absent("QoS specs", name[:80])
         return row
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All."""
         call.allow()
         async with self._database.read() as db:
             found = await page(db, call, LISTING)
         return answer(call, "qos_specs", found, map(shown, found.rows), counts=False)
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add some."""
         call.allow()
         given = call.part("qos_specs")
@@ -117,13 +117,13 @@ class QosSpecs:
             await rows.insert(db, TABLE, row)
         return {"qos_specs": shown(row), "links": links(call, "qos-specs", row["id"])}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show some."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"qos_specs": shown(row), "links": links(call, "qos-specs", row["id"])}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Add or change limits."""
         given = call.part("qos_specs")
         consumer, kept = split(given)
@@ -136,7 +136,7 @@ class QosSpecs:
             await rows.update(db, TABLE, row["id"], changes)
         return {"qos_specs": given}
 
-    async def unset(self, call: Call) -> Answer:
+    async def unset(self, call: ApiRequest) -> ApiResponse:
         """Remove limits."""
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -147,14 +147,14 @@ class QosSpecs:
                 key: value for key, value in row["specs"].items() if key not in call.body["keys"]
             }
             await rows.update(db, TABLE, row["id"], {"specs": left})
-        return Answer(None, 202)
+        return ApiResponse(None, 202)
 
     async def _types(self, db: Connection, qos_id: str) -> Sequence[Row]:
-        return await rows.rows(
+        return await rows.fetch_all(
             db, sa.select(TYPES).where(TYPES.c.qos_id == qos_id).order_by(TYPES.c.id)
         )
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(self, call: ApiRequest) -> ApiResponse:
         """Remove them; by force also from the types that have them."""
         force = asked(call.query.get("force") or "false", "force")
         async with self._database.write() as db:
@@ -163,12 +163,12 @@ class QosSpecs:
                 raise bad_request(f"QoS Specs {row['id']} is still associated with entities.")
             await self._free(db, row["id"])
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-        return Answer(None, 202)
+        return ApiResponse(None, 202)
 
     async def _free(self, db: Connection, qos_id: str) -> None:
         await rows.update_where(db, TYPES, {"qos_id": None}, TYPES.c.qos_id == qos_id)
 
-    async def associations(self, call: Call) -> dict[str, Any]:
+    async def associations(self, call: ApiRequest) -> dict[str, Any]:
         """The types that have them."""
         async with self._database.read() as db:
             row = await self._get(db, call)
@@ -180,7 +180,7 @@ class QosSpecs:
             ]
         }
 
-    async def _type(self, db: Connection, call: Call) -> Row:
+    async def _type(self, db: Connection, call: ApiRequest) -> Row:
         name = call.query.get("vol_type_id")
         if name is None:
             raise bad_request("Volume Type id must not be None.")
@@ -189,7 +189,7 @@ class QosSpecs:
             raise absent("Volume type", name[:80])
         return row
 
-    async def associate(self, call: Call) -> Answer:
+    async def associate(self, call: ApiRequest) -> ApiResponse:
         """Give them to a type."""
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -197,9 +197,9 @@ class QosSpecs:
             if kind["qos_id"] not in {None, row["id"]}:
                 raise bad_request(f"Type {kind['id']} is already associated with other QoS specs.")
             await rows.update(db, TYPES, kind["id"], {"qos_id": row["id"]})
-        return Answer(None, 202)
+        return ApiResponse(None, 202)
 
-    async def disassociate(self, call: Call) -> Answer:
+    async def disassociate(self, call: ApiRequest) -> ApiResponse:
         """Take them from a type."""
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -207,11 +207,11 @@ class QosSpecs:
             if kind["qos_id"] != row["id"]:
                 raise Fault(400, f"Type {kind['id']} is not associated with QoS specs {row['id']}.")
             await rows.update(db, TYPES, kind["id"], {"qos_id": None})
-        return Answer(None, 202)
+        return ApiResponse(None, 202)
 
-    async def disassociate_all(self, call: Call) -> Answer:
+    async def disassociate_all(self, call: ApiRequest) -> ApiResponse:
         """Take them from all types."""
         async with self._database.write() as db:
             row = await self._get(db, call)
             await self._free(db, row["id"])
-        return Answer(None, 202)
+        return ApiResponse(None, 202)

@@ -7,19 +7,19 @@ from typing import Any
 from blockd.access import named_project
 from blockd.api.listing import truth as asked
 from blockd.api.paths import both
-from blockd.api.schemas import number, one
+from blockd.api.schemas import number, single_key_body
 from blockd.db import quotas
 from blockd.service import Service
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import Shape
+from core.api.schema import ObjectSchema
 from core.sql import rows
 from core.sql.database import Connection
 
 LIMIT_MAX = 2**31 - 1
-QUOTA_SET = one("quota_set", Shape({}))
-CLASS_SET = one("quota_class_set", Shape({}))
+QUOTA_SET = single_key_body("quota_set", ObjectSchema({}))
+CLASS_SET = single_key_body("quota_class_set", ObjectSchema({}))
 IGNORED = frozenset({"id", "tenant_id", "project_id", "class_name", "skip_validation"})
 ABSOLUTE = {
     "maxTotalVolumes": ("limit", "volumes"),
@@ -65,11 +65,11 @@ class QuotaSets:
             ]
         )
 
-    def _target(self, call: Call) -> str:
+    def _target(self, call: ApiRequest) -> str:
         call.allow(of={"project_id": call.variables["target_id"]})
         return named_project(call)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Limits of a project, with what it uses when asked."""
         target_id = self._target(call)
         usage = asked(call.query.get("usage") or "false", "usage")
@@ -84,14 +84,14 @@ class QuotaSets:
             }
         return {"quota_set": {"id": target_id, **shown}}
 
-    async def defaults(self, call: Call) -> dict[str, Any]:
+    async def defaults(self, call: ApiRequest) -> dict[str, Any]:
         """Limits of a project that has none of its own."""
         target_id = self._target(call)
         async with self._database.read() as db:
             limits = await quotas.defaults(db)
         return {"quota_set": {"id": target_id, **limits}}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change some limits."""
         target_id = self._target(call)
         table = quotas.LIMITS
@@ -105,7 +105,7 @@ class QuotaSets:
             limits = await quotas.limits_of(db, target_id)
         return {"quota_set": limits}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Back to the defaults."""
         target_id = self._target(call)
         async with self._database.write() as db:
@@ -128,7 +128,7 @@ class QuotaClasses:
             ]
         )
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Limits of a class."""
         call.allow()
         name = call.variables["class_name"]
@@ -136,7 +136,7 @@ class QuotaClasses:
             limits = await quotas.defaults(db, name)
         return {"quota_class_set": {"id": name, **limits}}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change some of them."""
         call.allow()
         name = call.variables["class_name"]
@@ -164,7 +164,7 @@ class Limits:
         """What is served."""
         return both([Route("GET", "/limits", "limits_extension:used_limits", self.show)])
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """The caller's project; from 3.39 an administrator may name another."""
         call.allow(of={"project_id": call.identity.project_id})
         project_id = call.identity.project_id

@@ -9,7 +9,15 @@ import re
 from typing import Any
 
 from core.api.fault import bad_request
-from core.api.schema import Check, Shape, anything, nullable, plain_object, text, wrong
+from core.api.schema import (
+    Check,
+    ObjectSchema,
+    any_object,
+    any_value,
+    invalid_field,
+    nullable,
+    text,
+)
 
 UUID = re.compile(r"[0-9a-fA-F]{8}-?([0-9a-fA-F]{4}-?){3}[0-9a-fA-F]{12}")
 TRUE = frozenset({True, "1", "true", "True", "TRUE", "on", "ON", "t", "T", "yes", "YES", "y"})
@@ -25,22 +33,22 @@ LONG_TEXT = nullable(text(0, 4096))
 def uuid(value: Any, where: str) -> None:
     """A UUID, with dashes or without."""
     if not isinstance(value, str) or not UUID.fullmatch(value):
-        raise wrong(where, value, "is not a 'uuid'")
+        raise invalid_field(where, value, "is not a 'uuid'")
 
 
 def flag(value: Any, where: str) -> None:
     """A boolean in one of its spellings."""
     if isinstance(value, (bool, int, str)) and (value in TRUE or value in FALSE):
         return
-    raise wrong(where, value, "is not a boolean")
+    raise invalid_field(where, value, "is not a boolean")
 
 
-def truth(value: Any) -> bool:
+def as_bool(value: Any) -> bool:
     """What a flag that fits says; missing is no."""
     return value in TRUE
 
 
-def whole(least: int, most: int) -> Check:
+def integer(least: int, most: int) -> Check:
     """A whole number, or one written as text."""
 
     def check(value: Any, where: str) -> None:
@@ -54,15 +62,15 @@ def number(value: Any, where: str, least: int, most: int) -> int:
     if isinstance(value, str) and re.fullmatch(r"-?[0-9]{1,18}", value):
         value = int(value)
     if isinstance(value, bool) or not isinstance(value, int):
-        raise wrong(where, value, "is not an integer")
+        raise invalid_field(where, value, "is not an integer")
     if not least <= value <= most:
-        raise wrong(where, value, f"is not between {least} and {most}")
+        raise invalid_field(where, value, f"is not between {least} and {most}")
     return value
 
 
 def metadata(value: Any, where: str) -> None:
     """An object of short texts."""
-    plain_object(value, where)
+    any_object(value, where)
     if len(value) > METADATA_MAX:
         raise bad_request(f"'{where}' has more than {METADATA_MAX} items")
     for key, item in value.items():
@@ -72,7 +80,7 @@ def metadata(value: Any, where: str) -> None:
 
 def specs(value: Any, where: str) -> None:
     """Extra specs: keys of letters, digits and a few marks, values that are text or null."""
-    plain_object(value, where)
+    any_object(value, where)
     for key, item in value.items():
         text(1, 255, pattern=r"[A-Za-z0-9 :_.-]+")(key, f"{where} key")
         nullable(text(0, 255))(item, f"{where}.{key[:80]}")
@@ -83,15 +91,15 @@ def stripped(value: str | None) -> str | None:
     return value.strip() if isinstance(value, str) else None
 
 
-def one(name: str, inner: Check) -> Shape:
+def single_key_body(name: str, inner: Check) -> ObjectSchema:
     """A body with one key."""
-    return Shape({name: inner}, [name], more=False)
+    return ObjectSchema({name: inner}, [name], more=False)
 
 
 # where a volume will be used; hosts add what they like
-CONNECTOR = Shape({"host": nullable(text(0, 255)), "mountpoint": nullable(text(0, 255))})
+CONNECTOR = ObjectSchema({"host": nullable(text(0, 255)), "mountpoint": nullable(text(0, 255))})
 
 
 def nothing(value: Any, where: str) -> None:
     """What stands under an action that takes no arguments: mostly null or {}."""
-    anything(value, where)
+    any_value(value, where)

@@ -7,16 +7,25 @@ from typing import Any
 from blockd.access import about, allowed, own_project, row_of
 from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both
-from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, nothing, one, stripped, truth
+from blockd.api.schemas import (
+    DESCRIPTION,
+    NAME,
+    as_bool,
+    flag,
+    metadata,
+    nothing,
+    single_key_body,
+    stripped,
+)
 from blockd.db import job_queue, references, snapshots, volumes
 from blockd.service import Service
 from blockd.states import SNAPSHOT_STATUSES, SnapshotEvent
 from blockd.times import instant, instant_or_none
 from core.api.action import Action, Actions
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Attributes, Shape, anything, nullable, text
+from core.api.schema import Attributes, ObjectSchema, any_value, nullable, text
 from core.sql import rows
 from core.sql.database import Connection, changed, happened
 from core.sql.rows import Row
@@ -27,9 +36,9 @@ NAMES: Attributes = {
     "description": DESCRIPTION,
     "display_description": DESCRIPTION,
 }
-CREATE = one(
+CREATE = single_key_body(
     "snapshot",
-    Shape(
+    ObjectSchema(
         {
             **NAMES,
             "volume_id": nullable(text(0, 255)),
@@ -40,7 +49,7 @@ CREATE = one(
         more=False,
     ),
 )
-UPDATE = one("snapshot", Shape(NAMES, least=1, more=False))
+UPDATE = single_key_body("snapshot", ObjectSchema(NAMES, least=1, more=False))
 FILTERS = {
     "name": "name",
     "display_name": "name",
@@ -64,10 +73,10 @@ REPORTED = {
     "creating": ("creating", "available", "error"),
     "deleting": ("deleting", "error_deleting"),
 }
-STATUS = Shape({"status": text(1, 255)}, ["status"])
+STATUS = ObjectSchema({"status": text(1, 255)}, ["status"])
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A snapshot as clients see it."""
     body: dict[str, Any] = {
         "id": row["id"],
@@ -89,7 +98,7 @@ def shown(call: Call, row: Row) -> dict[str, Any]:
     return body
 
 
-def extended(call: Call, row: Row) -> dict[str, Any]:
+def extended(call: ApiRequest, row: Row) -> dict[str, Any]:
     """The same with what lists with details and GET add."""
     body = shown(call, row)
     if call.may("volume_extension:extended_snapshot_attributes", of=about(row)):
@@ -119,7 +128,7 @@ class Snapshots:
                 update,
                 self.report,
                 202,
-                Shape({"status": text(1, 255), "progress": anything}, ["status"]),
+                ObjectSchema({"status": text(1, 255), "progress": any_value}, ["status"]),
             ),
             Action("os-unmanage", unmanage, self.unmanage, 202, nothing),
         ]
@@ -135,10 +144,10 @@ class Snapshots:
             ]
         )
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         return await allowed(db, call, snapshots.TABLE, call.variables["snapshot_id"], "Snapshot")
 
-    async def _page(self, db: Connection, call: Call) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
         listing = LISTING
         if call.microversion >= (3, 65):
@@ -146,23 +155,23 @@ class Snapshots:
             listing = listing._replace(filters={**FILTERS, **more})
         return await page(db, call, listing, *owned(call, snapshots.TABLE))
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Without what administrators add."""
         async with self._database.read() as db:
             found = await self._page(db, call)
         return answer(call, "snapshots", found, [shown(call, row) for row in found.rows])
 
-    async def detail(self, call: Call) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """With everything."""
         async with self._database.read() as db:
             found = await self._page(db, call)
         return answer(call, "snapshots", found, [extended(call, row) for row in found.rows])
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Accept a new snapshot."""
         given = call.part("snapshot")
         call.allow(of={"project_id": own_project(call)})
-        force = truth(given.get("force", False))
+        force = as_bool(given.get("force", False))
         if call.microversion >= (3, 66):
             if "force" in given and not force:
                 raise bad_request(
@@ -177,13 +186,13 @@ class Snapshots:
             row = await snapshots.create(db, self._service, call, volume, given)
         return {"snapshot": shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a snapshot."""
         async with self._database.read() as db:
             row = await self._row(db, call)
         return {"snapshot": {**extended(call, row), **references.place_of(call, row)}}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change name or description."""
         given = call.part("snapshot")
         changes: Row = {}
@@ -197,20 +206,20 @@ class Snapshots:
             row = await snapshots.get(db, row["id"])
         return {"snapshot": shown(call, row)}
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(self, call: ApiRequest) -> ApiResponse:
         """Accept a removal."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await snapshots.delete(db, self._service, call, row)
-        return Answer(None, 202)
+        return ApiResponse(None, 202)
 
-    async def force_delete(self, call: Call) -> None:
+    async def force_delete(self, call: ApiRequest) -> None:
         """Whatever its status."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await snapshots.delete(db, self._service, call, row, SnapshotEvent.FORCE_DELETE)
 
-    async def reset(self, call: Call) -> None:
+    async def reset(self, call: ApiRequest) -> None:
         """Set the status by hand."""
         status = call.body["os-reset_status"]["status"].lower()
         if status not in SNAPSHOT_STATUSES:
@@ -221,7 +230,7 @@ class Snapshots:
                 await job_queue.forget(db, row["id"], "snapshot.delete")
             await snapshots.change(db, self._service, row["id"], status=status)
 
-    async def report(self, call: Call) -> None:
+    async def report(self, call: ApiRequest) -> None:
         """What somebody else says who takes part in making it."""
         given = call.body["os-update_snapshot_status"]
         progress = given.get("progress")
@@ -239,7 +248,7 @@ class Snapshots:
                 changes["progress"] = f"{int(figure)}%"
             await snapshots.change(db, self._service, row["id"], **changes)
 
-    async def unmanage(self, call: Call) -> None:
+    async def unmanage(self, call: ApiRequest) -> None:
         """Forget it here and leave it in the library."""
         async with self._database.write() as db:
             row = await self._row(db, call)

@@ -13,17 +13,17 @@ from typing import Any
 from blockd.access import allowed, own_project
 from blockd.api.listing import Listing, Page, answer, owned, page
 from blockd.api.paths import both, links
-from blockd.api.schemas import NAME, flag, one, stripped, truth, uuid
+from blockd.api.schemas import NAME, as_bool, flag, single_key_body, stripped, uuid
 from blockd.db import quotas, references, snapshots, volumes
 from blockd.fault import absent
 from blockd.service import Service
 from blockd.states import VolumeEvent
 from blockd.tables import transfer
 from blockd.times import instant
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import Shape, text
+from core.api.schema import ObjectSchema, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -32,9 +32,13 @@ TABLE = transfer.transfer
 OLD, NEW = "os-volume-transfer", "volume-transfers"
 KEY_BYTES = 16
 OFFER = {"volume_id": uuid, "name": NAME}
-CREATE_OLD = one("transfer", Shape(OFFER, ["volume_id"], more=False))
-CREATE_NEW = one("transfer", Shape({**OFFER, "no_snapshots": flag}, ["volume_id"], more=False))
-ACCEPT = one("accept", Shape({"auth_key": text(1, 255)}, ["auth_key"], more=False))
+CREATE_OLD = single_key_body("transfer", ObjectSchema(OFFER, ["volume_id"], more=False))
+CREATE_NEW = single_key_body(
+    "transfer", ObjectSchema({**OFFER, "no_snapshots": flag}, ["volume_id"], more=False)
+)
+ACCEPT = single_key_body(
+    "accept", ObjectSchema({"auth_key": text(1, 255)}, ["auth_key"], more=False)
+)
 LISTING = Listing(
     TABLE,
     {"volume_id": "volume_id", "name": "name"},
@@ -47,7 +51,7 @@ def digest(salt: str, key: str) -> str:
     return hashlib.sha256(f"{salt}/{key}".encode()).hexdigest()
 
 
-def brief(call: Call, row: Row, path: str) -> dict[str, Any]:
+def brief(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
     """A transfer in a list, and once it is accepted."""
     return {
         "id": row["id"],
@@ -57,7 +61,7 @@ def brief(call: Call, row: Row, path: str) -> dict[str, Any]:
     }
 
 
-def shown(call: Call, row: Row, path: str) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row, path: str) -> dict[str, Any]:
     """A transfer with its details."""
     body = {**brief(call, row, path), "created_at": instant(row["created_us"])}
     if path == NEW and call.microversion >= (3, 55):
@@ -104,12 +108,12 @@ class Transfers:
             ]
         )
 
-    async def _page(self, db: Connection, call: Call) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
         where = owned(call, TABLE, TABLE.c.accepted.is_(False))
         return await page(db, call, LISTING, *where)
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """The offers of a project."""
         async with self._database.read() as db:
             found = await self._page(db, call)
@@ -117,7 +121,7 @@ class Transfers:
             call, "transfers", found, [brief(call, row, self._path) for row in found.rows]
         )
 
-    async def detail(self, call: Call) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """With details."""
         async with self._database.read() as db:
             found = await self._page(db, call)
@@ -125,13 +129,13 @@ class Transfers:
             call, "transfers", found, [shown(call, row, self._path) for row in found.rows]
         )
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show an offer."""
         async with self._database.read() as db:
             row = await allowed(db, call, TABLE, call.variables["transfer_id"], "Transfer")
         return {"transfer": shown(call, row, self._path)}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Offer a volume; the key is told this once."""
         given = call.part("transfer")
         key = self._service.env.random_bytes(KEY_BYTES).hex()
@@ -145,7 +149,7 @@ class Transfers:
             if await volumes.attachments_of(db, volume["id"]):
                 raise bad_request(f"Volume {volume['id']} is being attached.")
             await references.check_free_to_leave(db, volume)
-            alone = truth(given.get("no_snapshots", False)) or call.microversion < (3, 55)
+            alone = as_bool(given.get("no_snapshots", False)) or call.microversion < (3, 55)
             pins = await volumes.snapshots_of(db, volume["id"])
             check_whole(pins)
             for pin in pins:
@@ -167,16 +171,16 @@ class Transfers:
             await rows.insert(db, TABLE, row)
         return {"transfer": {**shown(call, row, self._path), "auth_key": key}}
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(self, call: ApiRequest) -> ApiResponse:
         """Take an offer back."""
         async with self._database.write() as db:
             row = await allowed(db, call, TABLE, call.variables["transfer_id"], "Transfer")
             if not row["accepted"]:
                 await volumes.move(db, self._service, row["volume_id"], VolumeEvent.OFFER_OVER)
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-        return Answer(None, 202)
+        return ApiResponse(None, 202)
 
-    async def accept(self, call: Call) -> dict[str, Any]:
+    async def accept(self, call: ApiRequest) -> dict[str, Any]:
         """Take a volume over, within one's own quota."""
         project_id = own_project(call)
         call.allow(of={"project_id": project_id})
@@ -194,7 +198,7 @@ class Transfers:
             await rows.update(db, TABLE, row["id"], taken)
         return {"transfer": brief(call, row, self._path)}
 
-    async def _hand_over(self, db: Connection, call: Call, volume: Row, row: Row) -> None:
+    async def _hand_over(self, db: Connection, call: ApiRequest, volume: Row, row: Row) -> None:
         project_id, user_id = own_project(call), call.identity.user_id
         pins = await volumes.snapshots_of(db, volume["id"])
         check_whole(pins)

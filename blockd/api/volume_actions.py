@@ -8,7 +8,7 @@ from blockd.access import about, allowed, row_of
 from blockd.api.attach_actions import AttachActions
 from blockd.api.image_metadata import ImageMetadata
 from blockd.api.paths import both
-from blockd.api.schemas import flag, nothing, one, truth, uuid, whole
+from blockd.api.schemas import as_bool, flag, integer, nothing, single_key_body, uuid
 from blockd.db import attachments, job_queue, quotas, references, snapshots, volume_types, volumes
 from blockd.operations import (
     create_volume,
@@ -22,15 +22,15 @@ from blockd.operations.copy_volume import owner_of
 from blockd.service import Service
 from blockd.states import STATUSES, SnapshotEvent, VolumeEvent
 from core.api.action import Action, Actions
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Shape, boolean, choice, nullable, text
+from core.api.schema import ObjectSchema, boolean, choice, nullable, text
 from core.sql.database import Connection
 from core.sql.rows import Row
 
 ADMIN = "volume_extension:volume_admin_actions"
-RESET = Shape(
+RESET = ObjectSchema(
     {
         "status": nullable(text(0, 255)),
         "attach_status": nullable(choice("attached", "detached")),
@@ -39,8 +39,8 @@ RESET = Shape(
     least=1,
     more=False,
 )
-EXTEND = one("new_size", whole(1, create_volume.GIB_MAX))
-RETYPE = Shape(
+EXTEND = single_key_body("new_size", integer(1, create_volume.GIB_MAX))
+RETYPE = ObjectSchema(
     {
         "new_type": text(1, 255),
         "migration_policy": nullable(choice("never", "on-demand")),
@@ -48,7 +48,7 @@ RETYPE = Shape(
     ["new_type"],
     more=False,
 )
-UPLOAD = Shape(
+UPLOAD = ObjectSchema(
     {
         "image_name": text(1, 255),
         "force": nullable(flag),
@@ -60,7 +60,7 @@ UPLOAD = Shape(
     ["image_name"],
     more=False,
 )
-REIMAGE = Shape({"image_id": uuid, "reimage_reserved": flag}, ["image_id"], more=False)
+REIMAGE = ObjectSchema({"image_id": uuid, "reimage_reserved": flag}, ["image_id"], more=False)
 
 
 class VolumeActions:
@@ -81,9 +81,9 @@ class VolumeActions:
 
     def _own(self) -> list[Action]:
         upload = "volume_extension:volume_actions:upload_image"
-        revert = one("snapshot_id", text(1, 255))
-        bootable, readonly = one("bootable", flag), one("readonly", flag)
-        done = Shape({"error": boolean}, ["error"], more=False)
+        revert = single_key_body("snapshot_id", text(1, 255))
+        bootable, readonly = single_key_body("bootable", flag), single_key_body("readonly", flag)
+        done = ObjectSchema({"error": boolean}, ["error"], more=False)
         return [
             Action("os-extend", "volume:extend", self.extend, 202, EXTEND),
             Action("os-retype", "volume:retype", self.retype, 202, RETYPE),
@@ -119,10 +119,10 @@ class VolumeActions:
             ),
         ]
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         return await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
 
-    async def extend(self, call: Call) -> None:
+    async def extend(self, call: ApiRequest) -> None:
         """Grow it; attached as well from 3.42 on."""
         size = int(call.body["os-extend"]["new_size"])
         async with self._database.write() as db:
@@ -148,14 +148,14 @@ class VolumeActions:
                 db, self._service, call, job, row["id"], deadline_s=wait_s, size=size
             )
 
-    async def extended(self, call: Call) -> None:
+    async def extended(self, call: ApiRequest) -> None:
         """What the compute service says of an extension; it was complete before it was told."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "extending")
             raise bad_request(f"Volume {row['id']} is not waiting for anybody.")
 
-    async def retype(self, call: Call) -> None:
+    async def retype(self, call: ApiRequest) -> None:
         """Another type. Data stays where it is, so what only new data could have is refused."""
         given = call.body["os-retype"]
         async with self._database.write() as db:
@@ -185,7 +185,7 @@ class VolumeActions:
             changes = {"volume_type_id": kind["id"], "multiattach": shareable}
             await volumes.change(db, self._service, row["id"], **changes)
 
-    async def revert(self, call: Call) -> None:
+    async def revert(self, call: ApiRequest) -> None:
         """Back to its newest snapshot."""
         async with self._database.read() as db:
             row, _ = await self._revertible(db, call)
@@ -206,7 +206,7 @@ class VolumeActions:
                 owner=owner,
             )
 
-    async def _revertible(self, db: Connection, call: Call) -> tuple[Row, Row]:
+    async def _revertible(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """The volume, and its newest snapshot if that is the one wanted. Raises Fault 400, 409."""
         wanted = call.body["revert"]["snapshot_id"]
         row = await self._row(db, call)
@@ -224,39 +224,39 @@ class VolumeActions:
             raise bad_request("The volume has had another image since that snapshot.")
         return row, newest
 
-    async def reimage(self, call: Call) -> None:
+    async def reimage(self, call: ApiRequest) -> None:
         """Begin again with an image."""
         given = call.body["os-reimage"]
         async with self._database.write() as db:
             row = await self._row(db, call)
-            reserved = truth(given.get("reimage_reserved", False))
+            reserved = as_bool(given.get("reimage_reserved", False))
             if reserved:
                 call.allow("volume:reimage_reserved", of=about(row))
             await reimage.begin(db, self._service, call, row, given["image_id"], reserved=reserved)
 
-    async def set_bootable(self, call: Call) -> None:
+    async def set_bootable(self, call: ApiRequest) -> None:
         """Whether instances may start from it."""
-        wanted = truth(call.body["os-set_bootable"]["bootable"])
+        wanted = as_bool(call.body["os-set_bootable"]["bootable"])
         async with self._database.write() as db:
             row = await self._row(db, call)
             await volumes.change(db, self._service, row["id"], bootable=wanted)
 
-    async def set_readonly(self, call: Call) -> None:
+    async def set_readonly(self, call: ApiRequest) -> None:
         """Whether attachments may write."""
-        wanted = truth(call.body["os-update_readonly_flag"]["readonly"])
+        wanted = as_bool(call.body["os-update_readonly_flag"]["readonly"])
         async with self._database.write() as db:
             row = await self._row(db, call)
             volumes.check_status(row, "available")
             await volumes.change(db, self._service, row["id"], read_only=wanted)
 
-    async def upload(self, call: Call) -> dict[str, Any]:
+    async def upload(self, call: ApiRequest) -> dict[str, Any]:
         """Make an image of it."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             given = call.body["os-volume_upload_image"]
             return await upload_to_image.begin(db, self._service, call, row, given)
 
-    async def reset(self, call: Call) -> None:
+    async def reset(self, call: ApiRequest) -> None:
         """Set a status by hand."""
         given = call.body["os-reset_status"]
         changes: Row = {}
@@ -282,20 +282,20 @@ class VolumeActions:
                 await job_queue.check_idle(db, row["group_id"] or "", "group.delete")
             await volumes.change(db, self._service, row["id"], **changes)
 
-    async def force_delete(self, call: Call) -> None:
+    async def force_delete(self, call: ApiRequest) -> None:
         """Remove it whatever its status."""
         async with self._database.write() as db:
             row = await row_of(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
             call.allow(of=about(row))
             await delete_volume.begin(db, self._service, call, row, force=True)
 
-    async def unmanage(self, call: Call) -> None:
+    async def unmanage(self, call: ApiRequest) -> None:
         """Forget it here and leave it in the library, where it can be managed again."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await manage_existing.forget_volume(db, row)
 
-    async def migrate(self, call: Call) -> None:
+    async def migrate(self, call: ApiRequest) -> None:
         """There is one backend, and the ring moves data by itself."""
         async with self._database.read() as db:
             await self._row(db, call)

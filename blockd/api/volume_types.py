@@ -11,15 +11,15 @@ import sqlalchemy as sa
 from blockd.api.listing import Listing, Page, answer, page
 from blockd.api.listing import truth as asked
 from blockd.api.paths import both
-from blockd.api.schemas import FULL_NAME, LONG_TEXT, flag, one, specs, stripped, truth
+from blockd.api.schemas import FULL_NAME, LONG_TEXT, as_bool, flag, single_key_body, specs, stripped
 from blockd.db import volume_types
 from blockd.fault import absent
 from blockd.service import Service
 from core.api.action import Action, Actions
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
-from core.api.schema import Attributes, Shape, nullable, text
+from core.api.schema import Attributes, ObjectSchema, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -34,12 +34,14 @@ ATTRIBUTES: Attributes = {
     "os-volume-type-access:is_public": flag,
     "extra_specs": nullable(specs),
 }
-CREATE = one("volume_type", Shape(ATTRIBUTES, ["name"], more=False))
-UPDATE = one(
+CREATE = single_key_body("volume_type", ObjectSchema(ATTRIBUTES, ["name"], more=False))
+UPDATE = single_key_body(
     "volume_type",
-    Shape({"name": nullable(FULL_NAME), "description": LONG_TEXT, "is_public": flag}, more=False),
+    ObjectSchema(
+        {"name": nullable(FULL_NAME), "description": LONG_TEXT, "is_public": flag}, more=False
+    ),
 )
-PROJECT = Shape({"project": text(1, 64, pattern=r"[A-Za-z0-9-]+")}, ["project"], more=False)
+PROJECT = ObjectSchema({"project": text(1, 64, pattern=r"[A-Za-z0-9-]+")}, ["project"], more=False)
 LISTING = Listing(
     TABLE,
     {"name": "name"},
@@ -47,7 +49,7 @@ LISTING = Listing(
 )
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A type as clients see it; readers see only the specs that are meant for them."""
     body: dict[str, Any] = {
         "id": row["id"],
@@ -72,7 +74,7 @@ USER_VISIBLE = (
 )
 
 
-def readable(call: Call, extra_specs: dict[str, str]) -> dict[str, str]:
+def readable(call: ApiRequest, extra_specs: dict[str, str]) -> dict[str, str]:
     """The extra specs that a caller may see."""
     if call.may("volume_extension:types_extra_specs:read_sensitive"):
         return extra_specs
@@ -112,14 +114,14 @@ class VolumeTypes:
             ]
         )
 
-    def _allow(self, call: Call) -> None:
+    def _allow(self, call: ApiRequest) -> None:
         call.allow(of={"project_id": call.identity.project_id})
 
-    async def _get(self, db: Connection, call: Call) -> Row:
+    async def _get(self, db: Connection, call: ApiRequest) -> Row:
         self._allow(call)
         return await volume_types.get(db, call, call.variables["type_id"])
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """The types a caller may use; an administrator may ask for private ones or all."""
         self._allow(call)
         where = self._sight(call)
@@ -139,7 +141,7 @@ class VolumeTypes:
             counts=False,
         )
 
-    def _sight(self, call: Call) -> Sequence[sa.ColumnElement[bool]]:
+    def _sight(self, call: ApiRequest) -> Sequence[sa.ColumnElement[bool]]:
         public = call.query.get("is_public")
         if call.may("context_is_admin"):
             if public is None:
@@ -150,7 +152,7 @@ class VolumeTypes:
         own = sa.select(ACCESS.c.type_id).where(ACCESS.c.project_id == call.identity.project_id)
         return [sa.or_(TABLE.c.is_public == sa.true(), TABLE.c.id.in_(own))]
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Add a type."""
         self._allow(call)
         given = call.part("volume_type")
@@ -160,7 +162,7 @@ class VolumeTypes:
             "id": self._service.new_id(),
             "name": name,
             "description": given.get("description"),
-            "is_public": truth(public),
+            "is_public": as_bool(public),
             "qos_id": None,
             "extra_specs": given.get("extra_specs") or {},
             "encryption": None,
@@ -174,20 +176,20 @@ class VolumeTypes:
         body.pop("qos_specs_id", None)
         return {"volume_type": body}
 
-    async def default(self, call: Call) -> dict[str, Any]:
+    async def default(self, call: ApiRequest) -> dict[str, Any]:
         """The type of volumes that name none."""
         self._allow(call)
         async with self._database.read() as db:
             row = await volume_types.default_for(db, call.identity.project_id)
         return {"volume_type": shown(call, row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
         return {"volume_type": shown(call, row)}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change name, description or publicity."""
         given = call.part("volume_type")
         changes: Row = {}
@@ -196,7 +198,7 @@ class VolumeTypes:
         if given.get("description") is not None:
             changes["description"] = given["description"]
         if "is_public" in given:
-            changes["is_public"] = truth(given["is_public"])
+            changes["is_public"] = as_bool(given["is_public"])
         if not changes:
             raise bad_request("Specify volume type name, description, is_public or a combination.")
         async with self._database.write() as db:
@@ -212,7 +214,7 @@ class VolumeTypes:
             body.pop(name, None)
         return {"volume_type": body}
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(self, call: ApiRequest) -> ApiResponse:
         """Remove a type that no volume has."""
         async with self._database.write() as db:
             row = await self._get(db, call)
@@ -224,19 +226,19 @@ class VolumeTypes:
             if await rows.count(db, default, default.c.type_id == row["id"]):
                 raise bad_request("The volume type is the default of a project.")
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-        return Answer(None, 202)
+        return ApiResponse(None, 202)
 
-    async def projects(self, call: Call) -> dict[str, Any]:
+    async def projects(self, call: ApiRequest) -> dict[str, Any]:
         """Who may use a private type."""
         async with self._database.read() as db:
             row = await self._get(db, call)
             if row["is_public"]:
                 raise absent("Access list of the public volume type", row["id"])
-            found = await rows.rows(db, sa.select(ACCESS).where(ACCESS.c.type_id == row["id"]))
+            found = await rows.fetch_all(db, sa.select(ACCESS).where(ACCESS.c.type_id == row["id"]))
         body = [{"volume_type_id": row["id"], "project_id": one["project_id"]} for one in found]
         return {"volume_type_access": body}
 
-    async def give(self, call: Call) -> None:
+    async def give(self, call: ApiRequest) -> None:
         """Let a project use a private type."""
         project_id = call.body["addProjectAccess"]["project"]
         async with self._database.write() as db:
@@ -247,7 +249,7 @@ class VolumeTypes:
                 raise conflict("The project has access to the volume type already.")
             await rows.insert(db, ACCESS, {"type_id": row["id"], "project_id": project_id})
 
-    async def take(self, call: Call) -> None:
+    async def take(self, call: ApiRequest) -> None:
         """Take that away."""
         project_id = call.body["removeProjectAccess"]["project"]
         async with self._database.write() as db:
@@ -259,7 +261,7 @@ class VolumeTypes:
                 raise Fault(404, "The project has no access to the volume type.")
 
 
-def spec_filter(call: Call) -> dict[str, str]:
+def spec_filter(call: ApiRequest) -> dict[str, str]:
     """`extra_specs={'key': 'value'}` from 3.52 on. Raises Fault 400."""
     raw = call.query.get("extra_specs")
     if raw is None or call.microversion < (3, 52):

@@ -11,7 +11,7 @@ from blockd.api.paths import links
 from blockd.db import quotas, volumes
 from blockd.service import Service
 from blockd.times import instant, instant_or_none
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.sql.database import Connection
 from core.sql.rows import Row
 
@@ -32,7 +32,7 @@ async def context_of(db: Connection, service: Service, found: Sequence[Row]) -> 
     return Context(service, await quotas.type_names(db), by_volume)
 
 
-def brief(call: Call, row: Row) -> dict[str, Any]:
+def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A volume in a list without details."""
     return {"id": row["id"], "name": row["name"], "links": links(call, "volumes", row["id"])}
 
@@ -48,7 +48,7 @@ def metadata_shown(row: Row, attached: Sequence[Row]) -> dict[str, str]:
     return shown
 
 
-def attachment_shown(call: Call, row: Row) -> dict[str, Any]:
+def attachment_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """An attachment inside a volume."""
     return {
         "id": row["volume_id"],
@@ -61,7 +61,7 @@ def attachment_shown(call: Call, row: Row) -> dict[str, Any]:
     }
 
 
-def full(call: Call, row: Row, context: Context) -> dict[str, Any]:
+def full(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
     """A volume with its details, as answers to POST and PUT hold it."""
     admin = call.may("context_is_admin")
     attached = [
@@ -94,7 +94,7 @@ def full(call: Call, row: Row, context: Context) -> dict[str, Any]:
     return shown
 
 
-def _by_version(call: Call, row: Row, *, admin: bool) -> dict[str, Any]:
+def _by_version(call: ApiRequest, row: Row, *, admin: bool) -> dict[str, Any]:
     version = call.microversion
     shown: dict[str, Any] = {}
     if version >= (3, 13):
@@ -115,7 +115,7 @@ def _by_version(call: Call, row: Row, *, admin: bool) -> dict[str, Any]:
     return shown
 
 
-def extended(call: Call, row: Row, context: Context) -> dict[str, Any]:
+def extended(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
     """A volume with its details, as answers to GET hold it."""
     shown = full(call, row, context)
     if row["image_metadata"]:

@@ -11,16 +11,16 @@ from blockd.access import about, allowed, own_project
 from blockd.api.listing import Listing, Page, answer, conditions, owned, page
 from blockd.api.listing import truth as asked
 from blockd.api.paths import both
-from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, one, stripped, uuid
+from blockd.api.schemas import DESCRIPTION, NAME, flag, metadata, single_key_body, stripped, uuid
 from blockd.api.volume_view import brief, context_of, extended, full
 from blockd.db import groups, references, volumes
 from blockd.operations import create_volume, delete_volume
 from blockd.service import Service
 from blockd.times import parsed
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import Attributes, Shape, anything, nullable, text
+from core.api.schema import Attributes, ObjectSchema, any_value, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -31,7 +31,7 @@ ATTRIBUTES: Attributes = {
     "display_name": NAME,
     "display_description": DESCRIPTION,
     "metadata": nullable(metadata),
-    "size": anything,
+    "size": any_value,
     "volume_type": nullable(text(0, 255)),
     "availability_zone": nullable(text(0, 255)),
     "snapshot_id": nullable(text(0, 255)),
@@ -43,12 +43,16 @@ ATTRIBUTES: Attributes = {
     "group_id": nullable(text(0, 255)),
     "backup_id": nullable(text(0, 255)),
 }
-HINTS = nullable(Shape({}))
-CREATE = Shape(
-    {"volume": Shape(ATTRIBUTES), "OS-SCH-HNT:scheduler_hints": HINTS}, ["volume"], more=False
+HINTS = nullable(ObjectSchema({}))
+CREATE = ObjectSchema(
+    {"volume": ObjectSchema(ATTRIBUTES), "OS-SCH-HNT:scheduler_hints": HINTS},
+    ["volume"],
+    more=False,
 )
 CHANGEABLE = ("name", "description", "display_name", "display_description", "metadata")
-UPDATE = one("volume", Shape({name: ATTRIBUTES[name] for name in CHANGEABLE}, more=False))
+UPDATE = single_key_body(
+    "volume", ObjectSchema({name: ATTRIBUTES[name] for name in CHANGEABLE}, more=False)
+)
 BACKUPS_SINCE = (3, 47)
 STRICT_SINCE = (3, 53)
 FILTERS = {
@@ -77,7 +81,7 @@ OPERATORS = {"gt": op.gt, "gte": op.ge, "lt": op.lt, "lte": op.le, "eq": op.eq, 
 COMPARED = {"created_at": "created_us", "updated_at": "updated_us"}
 
 
-def listing_for(call: Call) -> Listing:
+def listing_for(call: ApiRequest) -> Listing:
     """The filters that this version has and this caller may use."""
     more = {}
     if call.microversion >= (3, 10):
@@ -89,7 +93,7 @@ def listing_for(call: Call) -> Listing:
     return LISTING._replace(filters={**FILTERS, **more})
 
 
-def time_conditions(call: Call) -> list[sa.ColumnElement[bool]]:
+def time_conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
     """`created_at=gt:TIME,lt:TIME` from 3.60 on. Raises Fault 400."""
     found: list[sa.ColumnElement[bool]] = []
     for field, name in COMPARED.items():
@@ -128,31 +132,33 @@ class Volumes:
             ]
         )
 
-    async def _page(self, db: Connection, call: Call) -> Page:
+    async def _page(self, db: Connection, call: ApiRequest) -> Page:
         call.allow(of={"project_id": call.identity.project_id})
         where = owned(call, volumes.TABLE, *time_conditions(call))
         return await page(db, call, listing_for(call), *where)
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Names and links."""
         async with self._database.read() as db:
             found = await self._page(db, call)
         return answer(call, "volumes", found, [brief(call, row) for row in found.rows])
 
-    async def detail(self, call: Call) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """With everything."""
         async with self._database.read() as db:
             found = await self._page(db, call)
             context = await context_of(db, self._service, found.rows)
         return answer(call, "volumes", found, [extended(call, row, context) for row in found.rows])
 
-    async def summary(self, call: Call) -> dict[str, Any]:
+    async def summary(self, call: ApiRequest) -> dict[str, Any]:
         """How many there are and how large they are together."""
         call.allow(of={"project_id": call.identity.project_id})
         table = volumes.TABLE
         where = owned(call, table, *conditions(call, listing_for(call)))
         async with self._database.read() as db:
-            found = await rows.rows(db, sa.select(table.c.size, table.c.metadata).where(*where))
+            found = await rows.fetch_all(
+                db, sa.select(table.c.size, table.c.metadata).where(*where)
+            )
         body: dict[str, Any] = {
             "total_size": sum(row["size"] for row in found),
             "total_count": len(found),
@@ -165,7 +171,7 @@ class Volumes:
             body["metadata"] = {key: list(held) for key, held in values.items()}
         return {"volume-summary": body}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Accept a new volume."""
         given = dict(call.part("volume"))
         call.allow(of={"project_id": own_project(call), "user_id": call.identity.user_id})
@@ -187,7 +193,7 @@ class Volumes:
             context = await context_of(db, self._service, [row])
         return {"volume": full(call, row, context)}
 
-    async def _group(self, db: Connection, call: Call, given: Row) -> str | None:
+    async def _group(self, db: Connection, call: ApiRequest, given: Row) -> str | None:
         """The group that a new volume joins."""
         if not given.get("group_id") or call.microversion < (3, 13):
             return None
@@ -200,14 +206,14 @@ class Volumes:
         await groups.check_type(db, row, wanted)
         return str(row["id"])
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a volume."""
         async with self._database.read() as db:
             row = await allowed(db, call, volumes.TABLE, call.variables["volume_id"], "Volume")
             context = await context_of(db, self._service, [row])
         return {"volume": {**extended(call, row, context), **references.place_of(call, row)}}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change name, description or metadata."""
         given = call.part("volume")
         if not given and call.microversion >= STRICT_SINCE:
@@ -226,7 +232,7 @@ class Volumes:
             context = await context_of(db, self._service, [row])
         return {"volume": full(call, row, context)}
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(self, call: ApiRequest) -> ApiResponse:
         """Accept a removal."""
         cascade = asked(call.query.get("cascade") or "false", "cascade")
         force = call.microversion >= (3, 23) and asked(call.query.get("force") or "false", "force")
@@ -235,4 +241,4 @@ class Volumes:
             if force:
                 call.allow("volume:force_delete", of=about(row))
             await delete_volume.begin(db, self._service, call, row, cascade=cascade, force=force)
-        return Answer(None, 202)
+        return ApiResponse(None, 202)

@@ -10,7 +10,7 @@ from core.api.client import Reply
 from core.auth.s3_signature import Account, headers_for, path_of, query_of
 from core.env import Env
 from core.errors import Unavailable
-from core.http.external_client import OutsideClient
+from core.http.external_client import ExternalClient
 
 NAMES_MAX = 1000
 PARSER_OPTIONS = {"resolve_entities": False, "no_network": True, "load_dtd": False}
@@ -21,7 +21,7 @@ class S3Chunks:
 
     def __init__(self, env: Env, target: BackupTarget) -> None:
         self._env = env
-        self._client = OutsideClient(target.endpoint.rstrip("/"))
+        self._client = ExternalClient(target.endpoint.rstrip("/"))
         self._host = target.endpoint.rstrip("/").partition("://")[2]
         self._bucket = target.bucket
         self._account = Account(target.access_key, target.secret_key, target.region)

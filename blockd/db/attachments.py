@@ -216,7 +216,7 @@ async def connected(
         "mountpoint": str(connector.get("mountpoint") or "")[:255] or row["mountpoint"],
     }
     event = AttachmentEvent.CONNECTED if row["status"] != "attached" else AttachmentEvent.COMPLETED
-    if not await rows.move(db, TABLE, row["id"], event.value, changes):
+    if not await rows.transition(db, TABLE, row["id"], event.value, changes):
         raise absent("Volume attachment", row["id"])
     await volumes.move(db, service, row["volume_id"], VolumeEvent.ATTACHMENTS_CHANGED)
 
@@ -224,7 +224,7 @@ async def connected(
 async def complete(db: Connection, service: Service, row: Row, **columns: Any) -> None:
     """It is attached. Raises Fault 404 when it is over."""
     changes = {"attached_us": service.now_us(), **columns}
-    if not await rows.move(db, TABLE, row["id"], AttachmentEvent.COMPLETED.value, changes):
+    if not await rows.transition(db, TABLE, row["id"], AttachmentEvent.COMPLETED.value, changes):
         raise absent("Volume attachment", row["id"])
     await volumes.move(db, service, row["volume_id"], VolumeEvent.ATTACHMENTS_CHANGED)
     await job_queue.end_for(db, row["id"], "attachment.expire")

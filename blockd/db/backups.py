@@ -38,7 +38,7 @@ async def move(
 ) -> bool:
     """Let something happen to a backup whose status allows it; whether it does."""
     changes["updated_us"] = service.now_us()
-    return await rows.move(db, TABLE, backup_id, event.value, changes)
+    return await rows.transition(db, TABLE, backup_id, event.value, changes)
 
 
 async def begin(
@@ -72,12 +72,12 @@ async def newest_of(db: Connection, volume_id: str, project_id: str) -> Row | No
         )
         .order_by(TABLE.c.data_us.desc(), TABLE.c.created_us.desc())
     )
-    return await rows.first(db, statement.limit(1))
+    return await rows.fetch_one(db, statement.limit(1))
 
 
 async def being_made(db: Connection, volume_id: str) -> list[Row]:
     """Backups of a volume, or of its snapshots, that are still read from there."""
-    return await rows.matching(db, TABLE, volume_id=volume_id, status="creating")
+    return await rows.filter_by(db, TABLE, volume_id=volume_id, status="creating")
 
 
 async def begin_restore(

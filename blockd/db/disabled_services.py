@@ -15,4 +15,4 @@ BACKUP, VOLUME = "cinder-backup", "cinder-volume"
 async def is_off(db: Connection, binary: str) -> bool:
     """Whether the one service of this name is disabled (a frozen one is)."""
     off = sa.select(TABLE).where(TABLE.c.binary == binary, TABLE.c.disabled.is_(True))
-    return await rows.first(db, off) is not None
+    return await rows.fetch_one(db, off) is not None

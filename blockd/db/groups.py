@@ -37,7 +37,7 @@ async def ensure_default(db: Connection, service: Service) -> None:
 
 async def type_named(db: Connection, name: str) -> Row | None:
     """A group type by name."""
-    return await rows.first(db, sa.select(TYPES).where(TYPES.c.name == name))
+    return await rows.fetch_one(db, sa.select(TYPES).where(TYPES.c.name == name))
 
 
 async def type_of(db: Connection, context: RequestContext, reference: str) -> Row:
@@ -77,14 +77,14 @@ async def volumes_of(db: Connection, group_id: str) -> list[Row]:
     """The volumes in a group, oldest first."""
     table = volumes.TABLE
     statement = sa.select(table).where(table.c.group_id == group_id)
-    return await rows.rows(db, statement.order_by(table.c.created_us, table.c.id))
+    return await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
 
 
 async def snapshots_of(db: Connection, group_snapshot_id: str) -> list[Row]:
     """The snapshots that are one group snapshot."""
     table = snapshots.TABLE
     statement = sa.select(table).where(table.c.group_snapshot_id == group_snapshot_id)
-    return await rows.rows(db, statement.order_by(table.c.created_us, table.c.id))
+    return await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
 
 
 async def has_snapshots(db: Connection, group_id: str) -> bool:

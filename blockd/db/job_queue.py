@@ -95,7 +95,7 @@ async def stop(service: Service, subject_id: str, kinds: Mapping[str, OnFailure 
     async with service.database.write() as db:
         same = (TABLE.c.subject_id == subject_id, TABLE.c.kind.in_(kinds))
         waiting = (*same, TABLE.c.owner.is_(None))
-        for row in await rows.rows(db, sa.select(TABLE).where(*waiting)):
+        for row in await rows.fetch_all(db, sa.select(TABLE).where(*waiting)):
             on_failure = kinds[row["kind"]]
             if on_failure is not None:
                 await on_failure(service, db, row, "it was removed")

@@ -45,7 +45,7 @@ def of_types(names: Iterable[str]) -> list[str]:
 async def defaults(db: Connection, class_name: str = DEFAULT_CLASS) -> dict[str, int]:
     """Limits of a class, for every resource there is."""
     limits = DEFAULTS | dict.fromkeys(of_types((await type_names(db)).values()), -1)
-    found = await rows.rows(db, sa.select(CLASSES).where(CLASSES.c.class_name == class_name))
+    found = await rows.fetch_all(db, sa.select(CLASSES).where(CLASSES.c.class_name == class_name))
     limits.update({row["resource"]: row["hard_limit"] for row in found})
     return limits
 
@@ -53,7 +53,7 @@ async def defaults(db: Connection, class_name: str = DEFAULT_CLASS) -> dict[str,
 async def limits_of(db: Connection, project_id: str) -> dict[str, int]:
     """Limits of a project: its own where it has them, else those of the default class."""
     limits = await defaults(db)
-    found = await rows.rows(db, sa.select(LIMITS).where(LIMITS.c.project_id == project_id))
+    found = await rows.fetch_all(db, sa.select(LIMITS).where(LIMITS.c.project_id == project_id))
     limits.update({row["resource"]: row["hard_limit"] for row in found})
     return limits
 

@@ -57,7 +57,7 @@ async def _read(db: Connection, engine_id: str, *kinds: str) -> list[Row]:
     """What jobs of these kinds were asked that make something of a volume of the library."""
     table = job_queue.TABLE
     making = sa.select(table.c.parameters).where(table.c.kind.in_(kinds))
-    asked = [row["parameters"] for row in await rows.rows(db, making)]
+    asked = [row["parameters"] for row in await rows.fetch_all(db, making)]
     return [one for one in asked if one.get("engine_id") == engine_id]
 
 
@@ -68,7 +68,7 @@ async def worked_on(db: Connection, volume: Row) -> bool:
         table.c.subject_id == volume["id"],
         table.c.kind.in_((job_queue.CREATE, job_queue.COPY, "backup.create", "backup.restore")),
     )
-    for job in await rows.rows(db, sa.select(table).where(named, table.c.kind.not_in(ASIDE))):
+    for job in await rows.fetch_all(db, sa.select(table).where(named, table.c.kind.not_in(ASIDE))):
         asked = job["parameters"]
         if volume["id"] in {job["subject_id"], asked.get("volume_id")}:
             return True

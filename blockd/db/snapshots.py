@@ -39,7 +39,7 @@ async def move(
 ) -> bool:
     """Let something happen to a snapshot whose status allows it; whether it does."""
     changes["updated_us"] = service.now_us()
-    moved = await rows.move(db, TABLE, snapshot_id, event.value, changes)
+    moved = await rows.transition(db, TABLE, snapshot_id, event.value, changes)
     if moved and event is SnapshotEvent.CREATED:
         happened(db, "snapshot", "create", {"id": snapshot_id})
     return moved

@@ -57,7 +57,7 @@ async def ensure_default(db: Connection, service: Service) -> None:
 
 async def named(db: Connection, name: str) -> Row | None:
     """A type by name."""
-    return await rows.first(db, sa.select(TABLE).where(TABLE.c.name == name))
+    return await rows.fetch_one(db, sa.select(TABLE).where(TABLE.c.name == name))
 
 
 async def find(db: Connection, reference: str) -> Row | None:
@@ -72,7 +72,7 @@ async def has_access(db: Connection, row: Row, project_id: str) -> bool:
     found = sa.select(ACCESS).where(
         ACCESS.c.type_id == row["id"], ACCESS.c.project_id == project_id
     )
-    return await rows.first(db, found) is not None
+    return await rows.fetch_one(db, found) is not None
 
 
 async def get(db: Connection, context: RequestContext, type_id: str) -> Row:
@@ -101,7 +101,7 @@ async def for_use(db: Connection, context: RequestContext, reference: str) -> Ro
 async def default_for(db: Connection, project_id: str) -> Row:
     """The type of a project's volumes that name none."""
     statement = sa.select(TABLE).join(DEFAULT, DEFAULT.c.type_id == TABLE.c.id)
-    row = await rows.first(db, statement.where(DEFAULT.c.project_id == project_id))
+    row = await rows.fetch_one(db, statement.where(DEFAULT.c.project_id == project_id))
     row = row or await named(db, DEFAULT_NAME)
     assert row is not None, "the default type cannot be deleted"
     return row

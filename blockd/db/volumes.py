@@ -47,7 +47,9 @@ async def move(
     if to.to == AT_REST:
         held = await attachments_of(db, volume_id)
         to = to._replace(to=resting(one["status"] for one in held))
-    moved = await rows.move(db, TABLE, volume_id, to, {**changes, "updated_us": service.now_us()})
+    moved = await rows.transition(
+        db, TABLE, volume_id, to, {**changes, "updated_us": service.now_us()}
+    )
     if moved and event in ENDS:
         happened(db, "volume", ENDS[event], {"id": volume_id})
     return moved
@@ -73,13 +75,13 @@ async def remove(db: Connection, row: Row) -> None:
 
 async def snapshots_of(db: Connection, volume_id: str) -> list[Row]:
     """Its snapshots, oldest first."""
-    return await rows.among(db, snapshot.snapshot, "volume_id", [volume_id], "created_us", "id")
+    return await rows.filter_in(db, snapshot.snapshot, "volume_id", [volume_id], "created_us", "id")
 
 
 async def attachments_of(db: Connection, *volume_ids: str) -> list[Row]:
     """The attachments of some volumes, oldest first."""
     table = attachment.attachment
-    return await rows.among(db, table, "volume_id", volume_ids, "created_us", "id")
+    return await rows.filter_in(db, table, "volume_id", volume_ids, "created_us", "id")
 
 
 async def offered(db: Connection, volume_id: str) -> bool:

@@ -16,7 +16,9 @@ async def expire(service: Service, work: Row) -> Finish:
     """Nobody may complete it any more; then the way is closed, and it is forgotten."""
     name = work["subject_id"]
     async with service.database.write() as db:
-        if not await rows.move(db, attachments.TABLE, name, AttachmentEvent.EXPIRED.value, {}):
+        if not await rows.transition(
+            db, attachments.TABLE, name, AttachmentEvent.EXPIRED.value, {}
+        ):
             return nothing
         row = await attachments.get(db, name)
     await export_placement.close_export(service, row)

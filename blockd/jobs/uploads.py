@@ -71,7 +71,7 @@ async def image_changed(service: Service, db: Connection, image_ids: Sequence[st
     """Whoever waits for one of these images looks at once."""
     table = queue.TABLE
     waiting = sa.select(table).where(table.c.kind == KIND, table.c.owner.is_(None))
-    for row in await rows.rows(db, waiting):
+    for row in await rows.fetch_all(db, waiting):
         if row["parameters"]["image_id"] in image_ids:
             await queue.release(db, row["id"], service.now_us())
             after_commit(db, "volume", service.wake)
@@ -81,7 +81,7 @@ async def check_image_unread(db: Connection, image_ids: Sequence[str]) -> None:
     """The contents of an image stay while a volume is made of them. Raises Fault 409."""
     table = queue.TABLE
     making = sa.select(table.c.parameters).where(table.c.kind.in_(READERS))
-    for row in await rows.rows(db, making):
+    for row in await rows.fetch_all(db, making):
         if row["parameters"].get("image_id") in image_ids:
             raise conflict("A volume is still being made of the image.")
 

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from blockd.access import own_project, row_of
-from blockd.api.schemas import number, stripped, truth
+from blockd.api.schemas import as_bool, number, stripped
 from blockd.db import (
     backups,
     disabled_services,
@@ -369,7 +369,7 @@ def check_sources(given: dict[str, Any]) -> None:
         raise bad_request(
             "May specify only one of snapshot, imageRef, backup or source volume at the same time."
         )
-    if truth(given.get("multiattach", False)):
+    if as_bool(given.get("multiattach", False)):
         raise bad_request(
             "multiattach parameter has been removed. Request a multiattach volume type instead."
         )

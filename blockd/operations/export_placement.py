@@ -47,7 +47,7 @@ async def nodes_of(service: Service, engine_ids: Sequence[str]) -> dict[str, str
         .where(held.engine_id.in_(engine_ids), used.status != "reserved")
     )
     async with service.database.read() as db:
-        found = await rows.rows(db, statement)
+        found = await rows.fetch_all(db, statement)
     found.sort(key=lambda row: row["connection"] is not None)  # who was told a way counts most
     return {row["engine_id"]: node_of(row) for row in found}
 
@@ -59,7 +59,7 @@ async def open_export(
     table = attachment_table
     statement = sa.select(table).where(table.c.volume_id == volume["id"])
     async with service.database.read() as db:
-        told = [one for one in await rows.rows(db, statement) if one["connection"]]
+        told = [one for one in await rows.fetch_all(db, statement) if one["connection"]]
     near, own = service.nodes.near(host), service.nodes.near("")
     others = [node_of(one) or own for one in told if one["id"] != row["id"]]
     node = others[0] if others else near
@@ -115,7 +115,7 @@ async def _end_ways(service: Service, volume_id: str, node: str) -> None:
     """
     table = attachment_table
     async with service.database.read() as db:
-        told = await rows.matching(db, table, volume_id=volume_id)
+        told = await rows.filter_by(db, table, volume_id=volume_id)
     lost = [one for one in told if one["connection"] and node_of(one) == node]
     for one in lost:
         if _told(one, "via"):

@@ -79,7 +79,7 @@ async def take_volume(db: Connection, service: Service, context: RequestContext,
     check_host(service, given["host"])
     name = reference_of(given["ref"], "volume")
     named = (TABLE.c.engine_id == name) | (TABLE.c.volume_id == name)
-    held = await rows.first(db, sa.select(TABLE).where(named))
+    held = await rows.fetch_one(db, sa.select(TABLE).where(named))
     if held is None:
         raise bad_request(f"There is no volume {name[:80]} that could be managed.")
     asked = given.get("volume_type")
@@ -107,8 +107,8 @@ async def take_volume(db: Connection, service: Service, context: RequestContext,
 
 async def manageable_volumes(db: Connection) -> list[dict[str, Any]]:
     """What can be taken back, and what is managed already, by name."""
-    free = await rows.rows(db, sa.select(TABLE).order_by(TABLE.c.engine_id))
-    managed = await rows.rows(db, sa.select(volumes.TABLE).order_by(volumes.TABLE.c.engine_id))
+    free = await rows.fetch_all(db, sa.select(TABLE).order_by(TABLE.c.engine_id))
+    managed = await rows.fetch_all(db, sa.select(volumes.TABLE).order_by(volumes.TABLE.c.engine_id))
     found = [
         {
             "reference": {"source-name": row["engine_id"]},
@@ -194,7 +194,9 @@ async def manageable_snapshots(db: Connection, service: Service) -> list[dict[st
             "extra_info": None,
             "source_reference": {"source-name": volume["engine_id"]},
         }
-        for volume in await rows.rows(db, sa.select(volumes.TABLE).order_by(volumes.TABLE.c.id))
+        for volume in await rows.fetch_all(
+            db, sa.select(volumes.TABLE).order_by(volumes.TABLE.c.id)
+        )
         for pin in await free_pins(db, volume, await in_library(service, volume["id"]))
     ]
     managed = [
@@ -207,6 +209,8 @@ async def manageable_snapshots(db: Connection, service: Service) -> list[dict[st
             "extra_info": None,
             "source_reference": {"source-name": row["engine_id"]},
         }
-        for row in await rows.rows(db, sa.select(snapshots.TABLE).order_by(snapshots.TABLE.c.id))
+        for row in await rows.fetch_all(
+            db, sa.select(snapshots.TABLE).order_by(snapshots.TABLE.c.id)
+        )
     ]
     return free + managed

@@ -70,7 +70,7 @@ async def call_off(
     db: Connection, service: Service, context: RequestContext, engine_id: str
 ) -> None:
     """Nobody waits any more for these new contents: a volume that has not got them yet keeps what it has."""
-    for job in await rows.matching(db, job_queue.TABLE, kind=KIND):
+    for job in await rows.filter_by(db, job_queue.TABLE, kind=KIND):
         if job["parameters"]["engine_id"] == engine_id:
             await job_queue.JOBS.end(db, job["id"])
             unmarked = job["parameters"].get("unmarked")

@@ -8,12 +8,12 @@ from __future__ import annotations
 from typing import Any
 
 from blockd.access import about
-from blockd.api.schemas import truth
+from blockd.api.schemas import as_bool
 from blockd.db import job_queue, volume_types, volumes
 from blockd.service import Service
 from blockd.states import USABLE, VolumeEvent
 from blockd.times import instant_or_none
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.errors import Refused
 from core.image_attributes import new_image
@@ -26,7 +26,7 @@ CONTAINER_FORMATS = ("ami", "ari", "aki", "bare", "ovf", "ova", "docker", "compr
 HIDDEN = frozenset({"image_id", "image_name"})  # notes of where the volume's bytes came from
 
 
-def attributes_of(call: Call, row: Row, given: dict[str, Any]) -> dict[str, Any]:
+def attributes_of(call: ApiRequest, row: Row, given: dict[str, Any]) -> dict[str, Any]:
     """The new image's attributes."""
     kept = {
         name: value for name, value in (row["image_metadata"] or {}).items() if name not in HIDDEN
@@ -39,12 +39,12 @@ def attributes_of(call: Call, row: Row, given: dict[str, Any]) -> dict[str, Any]
     }
     if call.microversion >= (3, 1):
         attributes["visibility"] = given.get("visibility") or "private"
-        attributes["protected"] = truth(given.get("protected", False))
+        attributes["protected"] = as_bool(given.get("protected", False))
     return new_image(kept, attributes)
 
 
 async def begin(
-    db: Connection, service: Service, call: Call, row: Row, given: dict[str, Any]
+    db: Connection, service: Service, call: ApiRequest, row: Row, given: dict[str, Any]
 ) -> dict[str, Any]:
     """Queue an image and write the work that fills it, in one transaction. Raises Fault 400, 403, 501."""
     if call.microversion < (3, 1) and {"visibility", "protected"} & set(given):
@@ -54,7 +54,7 @@ async def begin(
         raise Fault(
             501, "A volume makes a raw image in a bare container; others are not made here."
         )
-    volumes.check_status(row, *(USABLE if truth(given.get("force", False)) else ("available",)))
+    volumes.check_status(row, *(USABLE if as_bool(given.get("force", False)) else ("available",)))
     if given.get("visibility") == "public":
         call.allow("volume_extension:volume_actions:upload_public", of=about(row))
     attributes = attributes_of(call, row, given)

@@ -74,7 +74,7 @@ def cloud(installation: Installation) -> Iterator[Finding]:
         and not prerequisites.missing()
     )
     if has_guests and serves(rows, "apid"):
-        yield from way_out(installation)
+        yield from check_egress(installation)
 
 
 async def agents_of(env: Env, installation: Installation) -> list[dict[str, Any]]:
@@ -91,13 +91,13 @@ async def agents_of(env: Env, installation: Installation) -> list[dict[str, Any]
     return found
 
 
-def way_out(installation: Installation) -> Iterator[Finding]:
+def check_egress(installation: Installation) -> Iterator[Finding]:
     """Whether guests reach the world."""
-    from cli.cloud.nat import missing_way_out
-    from cli.cloud.up import own_command
+    from cli.cloud.nat import egress_problem
+    from cli.cloud.up import command_line_for
 
     try:
-        text = asyncio.run(missing_way_out(installation, own_command(installation)("nat on")))
+        text = asyncio.run(egress_problem(installation, command_line_for(installation)("nat on")))
     except RingstackError as error:
         yield Finding("way out", False, error.message)
         return

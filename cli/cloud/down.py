@@ -32,7 +32,7 @@ def down(data: Path) -> None:
         stop(installation, pid)
     left = is_left(installation)
     if left:
-        end_what_is_left(installation)
+        clean_up_leftovers(installation)
     click.echo("not running" if pid is None and not left else "stopped")
 
 
@@ -43,7 +43,7 @@ def is_left(installation: Installation) -> bool:
     return bool(helpers_of(installation) or named(host_namespace(installation)))
 
 
-def end_what_is_left(installation: Installation) -> None:
+def clean_up_leftovers(installation: Installation) -> None:
     """Do what the supervisor would have done last. Raises Conflict, Unavailable."""
     from cli.cloud.up import wait_for_leftovers
     from cli.supervisor.main import clean_up_after

@@ -60,7 +60,7 @@ def switch(installation: Installation, *, wanted: bool) -> None:
         ) from None
 
 
-async def missing_way_out(installation: Installation, command: str) -> str:
+async def egress_problem(installation: Installation, command: str) -> str:
     """What guests lack to reach the world, and what helps; empty when nothing is missing that can be seen. `command`: of `nat on`.
 
     Raises RingstackError when the APIs do not answer.

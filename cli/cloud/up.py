@@ -25,9 +25,9 @@ from cli.cloud import compute_prerequisites
 from cli.cloud.init_data_dir import REGION, default_proxy_count, device_paths, install
 from cli.cloud.public_address import keep_own_certificate, public_options
 from cli.cluster.readdress import (
+    apply_new_address,
     check_addresses,
     check_cluster_listen,
-    follow_address,
     open_to_others,
 )
 from cli.listener import listener_at
@@ -199,11 +199,11 @@ def change(
     plain_links: bool,
 ) -> None:
     """Take the options of a later start: all of them, or none when one is refused. Raises Conflict, Refused, Unavailable."""
-    follow_address(installation)
+    apply_new_address(installation)
     if (installation.data / RENAMING).exists():
-        from cli.cluster.rename import follow_name
+        from cli.cluster.rename import apply_rename
 
-        follow_name(installation, place.get("database", ""))
+        apply_rename(installation, place.get("database", ""))
     config, wanted = installation.config(), moved(installation, place)
     is_renamed = (wanted.node, wanted.zone) != (config.node, config.zone)
     if is_renamed:
@@ -290,7 +290,7 @@ def warn_of_devices(installation: Installation) -> None:
     states = msgspec.json.decode(installation.state_file.read_bytes(), type=list[DaemonState])
     refused = sum(state.refused for state in states)
     late = [one.name for one in states if one.name.startswith("objectd-") and not one.ready]
-    why = f"see `{own_command(installation)('doctor')}`"
+    why = f"see `{command_line_for(installation)('doctor')}`"
     if refused:
         click.echo(f"  warning      {refused} devices are not served: {why}")
     if late:
@@ -314,15 +314,15 @@ def make_servers_possible(installation: Installation) -> dict[str, str]:
         if not config.identity and not asyncio.run(is_seeded(installation)):
             told["servers"] = seed_quietly(installation)
         wait_for_host(installation)
-        from cli.cloud.nat import missing_way_out
+        from cli.cloud.nat import egress_problem
 
-        command = own_command(installation)("nat on")
-        if missing := asyncio.run(missing_way_out(installation, command)):
+        command = command_line_for(installation)("nat on")
+        if missing := asyncio.run(egress_problem(installation, command)):
             told["way out"] = missing
     except Conflict as error:
         return {"servers": f"none: {error.message}"}
     except RingstackError as error:
-        why = own_command(installation)("logs compute")
+        why = command_line_for(installation)("logs compute")
         return {"servers": f"not yet: {error.message}; why: {why}"}
     return told
 
@@ -439,7 +439,7 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
     os.close(writer)
     with os.fdopen(reader, "rb") as pipe:
         if not select.select([pipe], [], [], PATIENT_S)[0]:
-            who = own_command(installation)("doctor")
+            who = command_line_for(installation)("doctor")
             click.echo(f"Still starting; `{who}` tells who is not ready yet.", err=True)
         answer = pipe.read()
     if answer != b"ready":
@@ -449,12 +449,12 @@ def start(installation: Installation, *, detach: bool) -> subprocess.Popen[bytes
         if shutil.disk_usage(installation.data).free < LEFT_BYTES:  # nor could logs be written
             text = f"the disk of {installation.data} is full: free some MiB there, but nothing below that directory except in `logs`"
             raise Unavailable("StartFailed", f"the cloud did not start: {text}")
-        why = last_words(installation, answer.decode().split() or ["supervisor"])
+        why = log_tail(installation, answer.decode().split() or ["supervisor"])
         raise Unavailable("StartFailed", f"the cloud did not start:\n{why}")
     return process
 
 
-def last_words(installation: Installation, names: list[str]) -> str:
+def log_tail(installation: Installation, names: list[str]) -> str:
     """The end of the logs of those that did not start."""
     lines = []
     for name in names:
@@ -483,7 +483,7 @@ def panel(installation: Installation, state: str) -> str:
     """What a person needs to know, in a few lines."""
     config = installation.config()
     url = object_url(config)
-    command = own_command(installation)
+    command = command_line_for(installation)
     return (
         f"Ringstack is {state}\n"
         f"  S3           {url}\n"
@@ -496,7 +496,7 @@ def panel(installation: Installation, state: str) -> str:
     )
 
 
-def own_command(installation: Installation) -> Callable[[str], str]:
+def command_line_for(installation: Installation) -> Callable[[str], str]:
     """How this person calls a subcommand for this cloud: by name when it is on the PATH, and with `sudo` what root runs."""
     program = Path(sys.argv[0]).absolute()
     found = shutil.which("ringstack")  # a link, after `make install`

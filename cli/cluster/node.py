@@ -35,7 +35,7 @@ from core.errors import Conflict, Corrupt, Refused, RingstackError
 from core.installation import Config, Installation, Secrets, is_loopback, object_url
 from core.real import RealEnv, make_directory, write_durably
 from core.rpc.link import Link
-from core.rpc.membership import Member, Roster, check_member
+from core.rpc.membership import Member, Membership, check_member
 from core.rpc.mtls import ROSTER, Trust
 from noded import wire
 from noded.gossip import ask
@@ -80,14 +80,14 @@ def token(data: Path, *, as_json: bool, valid_minutes: int) -> None:
     click.echo(f"  ringstack node join {address} --token {text}")
 
 
-def keeper_address(roster: Roster) -> str:
+def keeper_address(roster: Membership) -> str:
     """HOST:PORT of the keeper."""
     member = roster.member(roster.keeper)
     assert member is not None
     return member.address.removeprefix("tls:")
 
 
-async def token_of_keeper(installation: Installation, roster: Roster, valid_s: int) -> str:
+async def token_of_keeper(installation: Installation, roster: Membership, valid_s: int) -> str:
     """Ask the keeper for a token, as one of its nodes."""
     link = Link(
         RealEnv(),
@@ -209,7 +209,7 @@ def become_member(
     installation.data.chmod(0o700)
     public = certificate_authority.make_key(installation.identity)
     assert config.cluster_listen is not None
-    application = wire.Application(
+    application = wire.JoinRequest(
         secret,
         Member(config.node, f"tls:{config.cluster_listen}", config.zone, config.ring_region),
         public,
@@ -219,7 +219,7 @@ def become_member(
         DATA_FORMAT,
     )
 
-    async def ask_to_join() -> tuple[bytes, wire.Welcome]:
+    async def ask_to_join() -> tuple[bytes, wire.JoinResponse]:
         pem = await join_client.fetch_authority(address, fingerprint, wait_s=STARTING_S)
         return pem, await join_client.join(address, pem, application)
 
@@ -228,7 +228,7 @@ def become_member(
 
 
 def store_welcome(
-    installation: Installation, config: Config, pem: bytes, welcome: wire.Welcome
+    installation: Installation, config: Config, pem: bytes, welcome: wire.JoinResponse
 ) -> None:
     """Write what the keeper has handed over; the settings last. Raises Corrupt, Refused."""
     from noded import certificate_authority as authority
@@ -311,7 +311,7 @@ def repair(data: Path, *, as_json: bool) -> None:
         click.echo(f"node {name} does not answer")
 
 
-async def repair_now(installation: Installation, roster: Roster) -> list[str]:
+async def repair_now(installation: Installation, roster: Membership) -> list[str]:
     """Ask all nodes; returns the names of those that do not answer."""
     env, trust = RealEnv(), Trust(installation.identity)
     key = installation.secrets().cluster_key

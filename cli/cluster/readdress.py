@@ -54,10 +54,10 @@ def open_to_others(installation: Installation, listen: str, *, plain_links: bool
         _addresses(installation, config, current)  # refused now, or never
         write_durably(installation.data / UNDER_WAY, b"")
         installation.write_config(config)
-    follow_address(installation)
+    apply_new_address(installation)
 
 
-def follow_address(installation: Installation) -> None:
+def apply_new_address(installation: Installation) -> None:
     """Bring ring and list of nodes to the address that the settings have, if a change of it was begun. May be cut off and repeated."""
     note = installation.data / UNDER_WAY
     if not note.exists():

@@ -15,8 +15,8 @@ from typing import Any, TypeVar
 import click
 from rich.progress import BarColumn, Progress, TextColumn
 
-from apid.operate.cluster_state import Stand, Voices
-from apid.operate.replication import Watch, voices_of
+from apid.operate.cluster_state import QuorumStatus, RebalanceProgress
+from apid.operate.replication import RebalanceMonitor, voices_of
 from cli.cluster.ring_view import format_bytes
 from core.duration import duration
 from core.errors import Unavailable
@@ -51,9 +51,9 @@ def ask_cluster(
     return asyncio.run(work())
 
 
-def voices(installation: Installation) -> Voices:
+def voices(installation: Installation) -> QuorumStatus:
     """Who of the running cloud can decide; nobody is missing in one that does not run."""
-    return ask_cluster(installation, voices_of) or Voices(set(), set(), set())
+    return ask_cluster(installation, voices_of) or QuorumStatus(set(), set(), set())
 
 
 def follow(data: Path, goal: Goal) -> bool:
@@ -76,7 +76,7 @@ def follow(data: Path, goal: Goal) -> bool:
         cluster = connect(installation, RealEnv(), background=True)
         try:
             await cluster.wait_up(LINKS_UP_S)
-            watch = Watch(store, cluster)
+            watch = RebalanceMonitor(store, cluster)
             said = 0.0
             while True:
                 stand = await watch.stand()
@@ -104,7 +104,7 @@ def follow(data: Path, goal: Goal) -> bool:
     return True
 
 
-def describe(stand: Stand, *, paused: bool) -> str:
+def describe(stand: RebalanceProgress, *, paused: bool) -> str:
     """One line."""
     if paused:
         return f"paused; {format_bytes(stand.left_bytes)} left"

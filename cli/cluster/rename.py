@@ -64,10 +64,10 @@ def rename(installation: Installation, wanted: Config) -> None:
             config, node=wanted.node, zone=wanted.zone, database=wanted.database
         )
     )
-    follow_name(installation)
+    apply_rename(installation)
 
 
-def follow_name(installation: Installation, database: str = "") -> None:
+def apply_rename(installation: Installation, database: str = "") -> None:
     """Bring all else to the name and the zone that the settings have; `database`: where that has gone since. May be cut off and repeated."""
     note, config = installation.data / RENAMING, installation.config()
     name, zone = msgspec.json.decode(note.read_bytes(), type=tuple[str, int])

@@ -15,9 +15,9 @@ from typing import Any
 import click
 
 from apid.operate import ring_change, ring_facts
-from apid.operate.cluster_state import Live, health
-from apid.operate.replication import look, look_twice
-from apid.operate.ring_change import WEIGHT_DEFAULT, NewDevice, wanted_ring
+from apid.operate.cluster_state import ClusterState, health
+from apid.operate.replication import look, sample_twice
+from apid.operate.ring_change import WEIGHT_DEFAULT, NewDevice, staged_ring
 from apid.operate.ring_facts import staged_changes
 from cli.cloud.init_data_dir import node_name
 from cli.cluster import ring_view
@@ -181,7 +181,7 @@ def plan(data: Path, *, as_json: bool) -> None:
 @data_option
 def unstage(data: Path) -> None:
     """Forget what is staged, devices of new nodes too; the ring stays as it is."""
-    ring_change.forget_staged(Installation(data))
+    ring_change.discard_staged(Installation(data))
     click.echo("Nothing is staged any more.")
 
 
@@ -209,7 +209,7 @@ def apply(data: Path, *, as_json: bool, detach: bool) -> None:
         _follow(data)
 
 
-def _live(data: Path) -> Live | None:
+def _live(data: Path) -> ClusterState | None:
     """What the devices of a running cloud hold."""
     installation = Installation(data)
     if RingStore(installation.ring).current() is None:
@@ -309,14 +309,14 @@ def status(data: Path, *, as_json: bool) -> None:
     from cli.cluster import rebalance
 
     store = _store(data)
-    draft, found = wanted_ring(store), store.newest()
+    draft, found = staged_ring(store), store.newest()
     reports = (
         [report_table(found.epoch, width) for width in sorted(found.epoch.tables)]
         if found.epoch
         else []
     )
     staged = staged_changes(draft, found.epoch)
-    report = health(rebalance.ask_cluster(Installation(data), look_twice))
+    report = health(rebalance.ask_cluster(Installation(data), sample_twice))
     goal, throttle = store.goal(), store.throttle()
     if as_json:
         _print_json(
@@ -348,7 +348,7 @@ def status(data: Path, *, as_json: bool) -> None:
 def show(data: Path, *, as_json: bool, staged: bool) -> None:
     """List the devices and the policies."""
     store = _store(data)
-    draft, current = wanted_ring(store), store.current()
+    draft, current = staged_ring(store), store.current()
     source = draft if staged or current is None else current
     held = ring_facts.partitions_held(None if source is draft else current)
     if as_json:

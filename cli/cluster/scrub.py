@@ -25,7 +25,7 @@ POLL_S = 0.3
 ANSWER_S = 5.0
 
 
-class Seen(NamedTuple):
+class ScrubProgress(NamedTuple):
     """A device while it is scrubbed."""
 
     name: str
@@ -64,7 +64,7 @@ def scrub(data: Path, rate: int | None, *, wait: bool, as_json: bool) -> None:
 
 async def _scrub(
     installation: Installation, rate_bytes_s: int, *, wait: bool, bar: bool
-) -> list[Seen]:
+) -> list[ScrubProgress]:
     cluster = connect(installation, RealEnv(), background=True)
     try:
         await cluster.wait_up(ANSWER_S)
@@ -79,7 +79,7 @@ async def _scrub(
         if wait:
             await _wait(targets, before, names, bar=bar)
             await _until_healed(targets)
-        return [Seen(names[target.device], await _status(target)) for target in targets]
+        return [ScrubProgress(names[target.device], await _status(target)) for target in targets]
     finally:
         cluster.close()
 

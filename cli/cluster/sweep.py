@@ -14,7 +14,7 @@ from core.errors import Unavailable
 from core.installation import Installation
 from core.real import RealEnv
 from store.connect import connect
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 from store.sweep.agent import RATE_BYTES_S
 from store.sweep.orphans import Orphans, Swept
 from store.sweep.tombstones import Reclaimed, Tombstones
@@ -54,7 +54,7 @@ async def _sweep(installation: Installation) -> tuple[Reclaimed, Swept]:
         await cluster.wait_up(ANSWER_S)
         if not any(target.link.up for target in cluster.targets):
             raise Unavailable("Down", "no device answers; `ringstack up` starts the cloud")
-        pace = Pace(RATE_BYTES_S)
+        pace = Throttle(RATE_BYTES_S)
         reclaimed = await Tombstones(cluster, pace).one_pass()
         return reclaimed, await Orphans(cluster, pace).one_pass()
     finally:

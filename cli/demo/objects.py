@@ -32,9 +32,9 @@ from cli.cloud.up import (
     PLACE,
     check_ports_free,
     check_unchanged,
+    command_line_for,
     move,
     named_options,
-    own_command,
     panel,
     start,
     stay,
@@ -148,7 +148,7 @@ def show_guests(installation: Installation, *, stay: bool) -> None:
     try:
         asyncio.run(show_server(installation, Path("screen.png").absolute()))
     except RingstackError as error:
-        command = own_command(installation)
+        command = command_line_for(installation)
         click.echo(f"  failed: {error.message}\n  why: {command('logs compute')}")
         if not stay:
             raise

@@ -18,7 +18,7 @@ from cli.demo.server import READY_S, STEP_S, step
 from core.api.client import Client
 from core.errors import NotFound, Refused, RingstackError
 from core.installation import Installation
-from stackd.template.definition import Design, Wanted
+from stackd.template.definition import ResolvedTemplate, StackDefinition
 
 SERVERS = (1, 2)
 FACTS = {"OS::stack_name": "demo", "OS::stack_id": "", "OS::project_id": ""}
@@ -128,7 +128,7 @@ class StackDemo:
     async def run(self) -> None:
         """Every step."""
         wanted = template()
-        needs = Design(Wanted(wanted), FACTS).needs
+        needs = ResolvedTemplate(StackDefinition(wanted), FACTS).needs
         click.echo(
             f"\nTwo web servers from one template: {len(needs)} resources, and what each needs"
         )

@@ -17,7 +17,7 @@ import msgspec
 
 from cli.fsck.findings import Finding, Report
 from cli.fsck.pieces import Lack, Pieces, lack_of
-from cli.fsck.ranges import Held, doubtful, held_of, lagging, miscounted
+from cli.fsck.ranges import ReplicaListing, doubtful, held_of, lagging, miscounted
 from core import checksum
 from core.ballot import ZERO
 from core.errors import Corrupt, RingstackError, Unavailable
@@ -167,7 +167,7 @@ class Checker:
     async def _compare(self, range_id: bytes) -> list[Finding]:
         """Findings about one range, as it looks now."""
         targets, majority, _ = self._placement.index_replicas(range_id)
-        replicas: dict[int, Held] = {}
+        replicas: dict[int, ReplicaListing] = {}
         found: list[Finding] = []
         answers = await asyncio.gather(
             *(self._held(target, range_id) for target in targets), return_exceptions=True
@@ -241,7 +241,7 @@ class Checker:
                 found.append(Finding("stray", text))
         return found
 
-    async def _held(self, target: Target, range_id: bytes) -> Held:
+    async def _held(self, target: Target, range_id: bytes) -> ReplicaListing:
         """What a replica lists, with statistics of the same moment. Raises Unavailable."""
         if target.device not in self._targets:
             raise Unavailable("Away", "it does not answer")

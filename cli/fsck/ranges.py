@@ -14,7 +14,7 @@ from store.majority import Majority
 NAMES_SHOWN = 3
 
 
-class Held(NamedTuple):
+class ReplicaListing(NamedTuple):
     """What one replica lists, and what its statistics say of that."""
 
     ballots: dict[str, bytes]
@@ -23,7 +23,7 @@ class Held(NamedTuple):
     stats: wire.RangeStats
 
 
-def held_of(listed: Sequence[wire.Row[object]], stats: wire.RangeStats) -> Held:
+def held_of(listed: Sequence[wire.Row[object]], stats: wire.RangeStats) -> ReplicaListing:
     """Count what a replica lists."""
     digest = rows.fold(
         bytes(16),
@@ -35,10 +35,10 @@ def held_of(listed: Sequence[wire.Row[object]], stats: wire.RangeStats) -> Held:
         ),
     )
     live = sum(bool(row.flags & wire.LIVE) for row in listed)
-    return Held({row.name: row.ballot for row in listed}, live, digest, stats)
+    return ReplicaListing({row.name: row.ballot for row in listed}, live, digest, stats)
 
 
-def miscounted(device: str, range_id: bytes, held: Held) -> list[Finding]:
+def miscounted(device: str, range_id: bytes, held: ReplicaListing) -> list[Finding]:
     """Where the statistics are not what is listed."""
     told = (held.stats.held, held.stats.count, held.stats.digest)
     if told == (len(held.ballots), held.live, held.digest):
@@ -52,7 +52,7 @@ def miscounted(device: str, range_id: bytes, held: Held) -> list[Finding]:
     ]
 
 
-def doubtful(replicas: Mapping[int, Held], total: int) -> list[str]:
+def doubtful(replicas: Mapping[int, ReplicaListing], total: int) -> list[str]:
     """Names that not all `total` replicas hold alike, as they were listed."""
     if len({held.digest for held in replicas.values()}) == 1 and len(replicas) == total:
         return []

@@ -120,7 +120,7 @@ def attach(
     installation = Installation(data)
     check_root()
     check_tools()
-    earlier = {one.attachment_id for one in known(installation)}
+    earlier = {one.attachment_id for one in list_attachments(installation)}
     found = connect(installation, name, read_only=read_only, snapshot=snapshot, at=at)
     if not alive(installation, found):
         clear(installation, found)
@@ -130,7 +130,7 @@ def attach(
             if found.attachment_id not in earlier:  # or the volume would stay in use by nobody
                 forget(installation, found)
             raise
-        remember(installation, found)
+        save_attachment(installation, found)
     click.echo(json.dumps(msgspec.to_builtins(found)) if as_json else found.device)
 
 
@@ -141,7 +141,9 @@ def detach(data: Path, name: str) -> None:
     """End what `attach` or `export` began. A mounted device is refused."""
     installation = Installation(data)
     found = [
-        one for one in known(installation) if name in {one.name, one.volume_id, one.attachment_id}
+        one
+        for one in list_attachments(installation)
+        if name in {one.name, one.volume_id, one.attachment_id}
     ]
     if not found:
         raise NotFound("NotAttached", f"{name} is not attached to this machine by this command")
@@ -366,7 +368,7 @@ def connect(
     try:
         if not found.socket:
             raise Unavailable("NoSocket", "the volume is served on another machine")
-        remember(installation, found)
+        save_attachment(installation, found)
     except BaseException:  # nobody would know later that it is ours to end
         run(installation, lambda cloud: cloud.let_go(found))
         raise
@@ -380,7 +382,7 @@ def connect(
 
 def attached(installation: Installation, name: str) -> Attached | None:
     """The attachment of the volume that is called so now: names are changed, and given to others. Raises as `Cloud.find`."""
-    there = {one.volume_id: one for one in known(installation) if not one.view}
+    there = {one.volume_id: one for one in list_attachments(installation) if not one.view}
     if not there or name in there:
         return there.get(name)
     return there.get(str(run(installation, lambda cloud: cloud.find(name))["id"]))
@@ -420,21 +422,21 @@ def state_path(installation: Installation, one: Attached) -> Path:
     return installation.data / "block" / "attached" / f"{one.attachment_id}.json"
 
 
-def remember(installation: Installation, one: Attached) -> None:
+def save_attachment(installation: Installation, one: Attached) -> None:
     """Write it down."""
     path = state_path(installation, one)
     make_directory(path.parent)
     write_durably(path, msgspec.json.encode(one))
 
 
-def known(installation: Installation) -> list[Attached]:
+def list_attachments(installation: Installation) -> list[Attached]:
     """All of them."""
     paths = sorted((installation.data / "block" / "attached").glob("*.json"))
     found = (msgspec.json.decode(path.read_bytes(), type=Attached) for path in paths)
-    return [at_home(installation, one) for one in found]
+    return [belongs_to_cloud(installation, one) for one in found]
 
 
-def at_home(installation: Installation, one: Attached) -> Attached:
+def belongs_to_cloud(installation: Installation, one: Attached) -> Attached:
     """An attachment of this very cloud. In a directory that was moved or copied, others stand with devices that are not ours to end."""
     socket = installation.volume_socket(one.socket)
     if one.socket == socket:
@@ -496,7 +498,7 @@ def make_device(installation: Installation, one: Attached, *, read_only: bool) -
             start_new_session=True,
         )  # fmt: skip
     one.pid = process.pid
-    remember(installation, one)
+    save_attachment(installation, one)
     try:
         wait_for(lambda: (directory / "volume").exists() or process.poll() is not None, DEVICE_S)
         if not (directory / "volume").exists():

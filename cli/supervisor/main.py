@@ -36,7 +36,7 @@ from core.observability import log as logs
 from core.real import write_durably
 from core.reserved_space import Ballast
 from core.runtime.daemon_state import STOPPED, WAITING, DaemonState
-from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT, go_with_parent
+from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT, exit_with_parent
 from ring.local import objectd_names
 from ring.store import RingStore
 
@@ -550,7 +550,7 @@ def main() -> None:
     arguments = parser.parse_args()
     logs.setup()
     if arguments.with_parent:
-        go_with_parent(arguments.with_parent)
+        exit_with_parent(arguments.with_parent)
     installation = Installation(arguments.data)
     lock(installation)
 

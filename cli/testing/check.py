@@ -205,7 +205,7 @@ def durable(
     from sim.chaos import durability
     from sim.chaos.faults import TROUBLES
 
-    wanted = durability.Wanted(
+    wanted = durability.Options(
         objects, seed, hold_s=hold_s, window_s=window_s, whole_s=whole_s, rate=rate
     )
     troubles = [trouble for trouble in TROUBLES if trouble.kind in nemesis]
@@ -255,9 +255,9 @@ def rebalance(
 ) -> None:
     """Does data move as planned and foretold, without clients noticing, through pauses and kills?"""
     from sim.chaos import rebalance as live_rebalance
-    from sim.chaos.durability import Wanted
+    from sim.chaos.durability import Options
 
-    wanted = Wanted(objects, seed, hold_s=hold_s, whole_s=whole_s, rate=rate)
+    wanted = Options(objects, seed, hold_s=hold_s, whole_s=whole_s, rate=rate)
     with live_cluster(nodes, zones, keep=keep, quiet=as_json) as (cluster, say):
         say(live_rebalance.HEADER)
         results = asyncio.run(live_rebalance.Rebalance(cluster, wanted, say).run(joiners))

@@ -14,7 +14,7 @@ import click
 import msgspec
 from rich.console import Console
 
-from apid.check.checker import PATH, Look, Mended, Wanted
+from apid.check.checker import PATH, CheckResult, RepairRequest, RepairResult
 from apid.check.compare import Difference, lasting
 from cli.api_client import answered
 from cli.options import data_option, json_option
@@ -63,11 +63,11 @@ def cloud(data: Path, *, as_json: bool, mend: bool, remove: tuple[str, ...]) -> 
 
 async def compared(
     installation: Installation, *, quiet: bool, mend: bool = False, remove: tuple[str, ...] = ()
-) -> tuple[Look, list[Difference], Mended]:
+) -> tuple[CheckResult, list[Difference], RepairResult]:
     """Look twice, and then mend: the last look, what both have found, and what was done. Raises RingstackError."""
     api = ServiceLink.to_api(RealEnv(), installation)
 
-    async def ask(kind: type[Struct], wanted: Wanted | None = None) -> Struct:
+    async def ask(kind: type[Struct], wanted: RepairRequest | None = None) -> Struct:
         method = "GET" if wanted is None else "POST"
         reply = await api.call(method, PATH, wanted, timeout_s=ANSWER_S)
         body: Any = answered(reply)
@@ -75,18 +75,18 @@ async def compared(
 
     try:
         with _status("comparing", quiet=quiet):
-            first = await ask(Look)
+            first = await ask(CheckResult)
         if not first.differences:
-            return first, [], Mended((), ())
+            return first, [], RepairResult((), ())
         with _status("looking again in some seconds: things may be on their way", quiet=quiet):
             await asyncio.sleep(AGAIN_S)
-            second = await ask(Look)
+            second = await ask(CheckResult)
         found = lasting(first.differences, second.differences)
-        done = Mended((), ())
+        done = RepairResult((), ())
         if found and (mend or remove):
             wanted = [one for one in found if one.asked or mend]
             with _status("mending", quiet=quiet):
-                done = await ask(Mended, Wanted(tuple(wanted), remove))
+                done = await ask(RepairResult, RepairRequest(tuple(wanted), remove))
         return second, found, done
     finally:
         api.close()
@@ -98,7 +98,7 @@ def _status(what: str, *, quiet: bool) -> AbstractContextManager[object]:
     return nullcontext() if quiet or not console.is_terminal else console.status(what)
 
 
-def show(look: Look, found: Sequence[Difference], done: Mended) -> None:
+def show(look: CheckResult, found: Sequence[Difference], done: RepairResult) -> None:
     """For a person: each difference in a sentence, and what was done or can be."""
     mended = {one.text for one in done.mended}
     for one in found:

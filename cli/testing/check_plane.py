@@ -24,7 +24,7 @@ from cli.cloud.init_data_dir import install
 from cli.cloud.up import free_port, start
 from cli.testing.check_cloud import compared
 from core.installation import CONFIG, SECRETS, Installation
-from core.real import FAULTS_FILE, FaultsWanted
+from core.real import FAULTS_FILE, FaultConfig
 from core.runtime.parent_death import PARENT
 from core.sql.database import Database
 from sim.chaos.nemesis import KILL, PAUSE, LiveNemesis
@@ -38,7 +38,7 @@ FROZEN_S = 60.0  # at most, of the second API process; half of it on the average
 HOSTS = 2
 
 
-class Wanted(NamedTuple):
+class Options(NamedTuple):
     """Who works for how long, and how often a process dies or stops meanwhile; `every_s` 0 is never."""
 
     users: int
@@ -94,7 +94,7 @@ def plane(
     nothing, and once everything was deleted nothing may be left.
     """
     directory = Path(tempfile.mkdtemp(prefix="ringstack-check-"))
-    wanted = Wanted(users, minutes, every_s, seed)
+    wanted = Options(users, minutes, every_s, seed)
     try:
         with running(directory, database) as clouds:
             verdict = asyncio.run(endure(clouds, wanted, logged=logged))
@@ -143,9 +143,9 @@ def running(directory: Path, database: str) -> Iterator[list[Installation]]:
         stack.callback(supervisor.terminate)
         stack.enter_context(process("computed.fakehost", first, "--count", str(HOSTS)))
         if database:
-            clouds.append(beside(first, directory / "second"))
+            clouds.append(second_api_dir(first, directory / "second"))
             faults = directory / "faults.json"
-            faults.write_bytes(msgspec.json.encode(FaultsWanted(clock_skew_s=AHEAD_S)))
+            faults.write_bytes(msgspec.json.encode(FaultConfig(clock_skew_s=AHEAD_S)))
             stack.enter_context(process("apid.main", clouds[1], faults=faults))
         yield clouds
 
@@ -178,7 +178,7 @@ def process(
         started.wait()
 
 
-def beside(first: Installation, data: Path) -> Installation:
+def second_api_dir(first: Installation, data: Path) -> Installation:
     """The directory of a second API process: everything of the first one's but its settings and its own socket."""
     second = Installation(data)
     config = msgspec.structs.replace(first.config(), api_port=free_port("127.0.0.1"))
@@ -193,16 +193,16 @@ def beside(first: Installation, data: Path) -> Installation:
     return second
 
 
-async def endure(clouds: list[Installation], wanted: Wanted, *, logged: bool) -> Verdict:
+async def endure(clouds: list[Installation], wanted: Options, *, logged: bool) -> Verdict:
     """Furnish the cloud, let users work, and judge what is left."""
-    from sim.chaos.control_plane import KEPT, LivePlace, LiveStage, Told
+    from sim.chaos.control_plane import KEPT, EventLog, LivePlace, LiveStage
 
     def say(line: str) -> None:
         if logged:
             click.echo(line, err=True)
 
     first = clouds[0]
-    told = Told(say)
+    told = EventLog(say)
     doors = [f"http://127.0.0.1:{cloud.config().api_port}" for cloud in clouds]
     url = first.config().database or f"sqlite+aiosqlite:///{first.data}/cloud.db"
     database = Database(url)
@@ -221,7 +221,7 @@ async def endure(clouds: list[Installation], wanted: Wanted, *, logged: bool) ->
     return Verdict(told.wrong + wrong, dict(stage.ledger.answers), faults, rest_s)
 
 
-async def trouble(clouds: list[Installation], stage: LiveStage, wanted: Wanted) -> dict[str, int]:
+async def trouble(clouds: list[Installation], stage: LiveStage, wanted: Options) -> dict[str, int]:
     """Let users work while processes of the first cloud die or pause, and the second API process freezes. Faults by kind."""
 
     def daemons() -> dict[str, int]:

@@ -9,7 +9,7 @@ from collections import Counter
 import click
 import msgspec
 
-from sim.plane.run import Outcome, Play, Theatre
+from sim.plane.run import Outcome, Runner, Scenario
 from sim.plane.stories import STORIES
 
 
@@ -27,17 +27,17 @@ def run(
     if story not in {None, "all", *STORIES}:
         raise click.UsageError(f"--story is `all` or one of {', '.join(STORIES)}")
     names = [] if story is None else list(STORIES) if story == "all" else [story]
-    plays = [Play(0, name, broken, log=log) for name in names] or [
-        Play(seed, "", broken, calm, log) for seed in seeds
+    plays = [Scenario(0, name, broken, log=log) for name in names] or [
+        Scenario(seed, "", broken, calm, log) for seed in seeds
     ]
-    theatre = Theatre(nodes)
+    theatre = Runner(nodes)
     try:
-        return judge(theatre, plays, as_json=as_json)
+        return run_and_report(theatre, plays, as_json=as_json)
     finally:
         theatre.close()
 
 
-def judge(theatre: Theatre, plays: list[Play], *, as_json: bool) -> int:
+def run_and_report(theatre: Runner, plays: list[Scenario], *, as_json: bool) -> int:
     """Run and report; 1 when a promise was broken."""
     began, bad, answers = time.monotonic(), 0, Counter[int]()
     for outcome in theatre.outcomes(plays, os.cpu_count() or 1):

@@ -8,7 +8,7 @@ from urllib.parse import quote
 import msgspec
 from msgspec.structs import replace
 
-from computed.contract import Domain, HostReport, HostWanted, Remembered
+from computed.contract import DesiredHostState, Domain, HostReport, Remembered
 from core.api.client import Reply
 from core.errors import NotFound, Unavailable
 from core.installation import Installation
@@ -18,7 +18,7 @@ PREFIX = "/compute"
 MARGIN_S = 10.0
 
 
-def at_home(wanted: HostWanted, installation: Installation) -> HostWanted:
+def with_local_sockets(wanted: DesiredHostState, installation: Installation) -> DesiredHostState:
     """The same, with disks at the sockets of this very cloud: its directory may have been moved or copied since they were connected."""
 
     def own(domain: Domain) -> Domain:
@@ -53,15 +53,17 @@ class LinkedApi:
             raise Unavailable("Compute", f"the Compute API answers {reply.status} to {path}")
         return reply
 
-    async def wanted(self, seen: str, wait_s: float) -> HostWanted:
+    async def wanted(self, seen: str, wait_s: float) -> DesiredHostState:
         """What this host should have. Raises Unavailable."""
         query = f"?seen={quote(seen, safe='')}&wait_s={wait_s:g}"
         reply = await self._call("GET", self._path + query, wait_s=wait_s)
         try:
-            found = msgspec.json.decode(reply.body, type=HostWanted)
+            found = msgspec.json.decode(reply.body, type=DesiredHostState)
         except msgspec.MsgspecError as error:
             raise Unavailable("Compute", f"what is wanted cannot be read: {error}") from None
-        return found if self._installation is None else at_home(found, self._installation)
+        return (
+            found if self._installation is None else with_local_sockets(found, self._installation)
+        )
 
     async def report(self, report: HostReport) -> None:
         """Tell what there is. Raises Unavailable."""

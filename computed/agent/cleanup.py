@@ -14,7 +14,7 @@ from pathlib import Path
 from computed.agent.domain_xml import Surroundings
 from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
-from computed.agent.paths import Place
+from computed.agent.paths import HostPaths
 from computed.contract import PAUSED, RUNNING, Capacity, Hypervisor
 from core.errors import RingstackError
 from core.installation import Installation
@@ -68,7 +68,7 @@ async def _powers(hypervisor: Hypervisor) -> dict[str, str]:
 async def clean_up(data: Path) -> None:
     """End all guests of a cloud on this machine."""
     installation = Installation(data)
-    place = Place.of(installation, installation.config())
+    place = HostPaths.of(installation, installation.config())
     libvirtd = Libvirtd(place.directory, host_namespace(installation))
     if not libvirtd.pid():
         return

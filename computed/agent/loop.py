@@ -17,8 +17,16 @@ from typing import Protocol
 import msgspec
 
 from computed.agent import reconcile
-from computed.agent.nvram import Memory
-from computed.contract import ABSENT, CRASHED, STOPPED, HostReport, HostWanted, Hypervisor, Observed
+from computed.agent.nvram import NvramStore
+from computed.contract import (
+    ABSENT,
+    CRASHED,
+    STOPPED,
+    DesiredHostState,
+    HostReport,
+    Hypervisor,
+    Observed,
+)
 from core.errors import RingstackError, Unavailable, describe
 from core.real import write_durably
 
@@ -39,7 +47,7 @@ BOOT_S = 10.0  # for which a guest that boots alone on an emulated processor kee
 class Api(Protocol):
     """The Compute API as an agent speaks to it."""
 
-    async def wanted(self, seen: str, wait_s: float) -> HostWanted:
+    async def wanted(self, seen: str, wait_s: float) -> DesiredHostState:
         """What this host should have, once it differs from `seen` or the time is over. Raises Unavailable."""
         ...
 
@@ -116,7 +124,7 @@ class Agent:
         orders: Orders,
         *,
         boots_max: int | None = None,
-        memory: Memory | None = None,
+        memory: NvramStore | None = None,
     ) -> None:
         self._hypervisor = hypervisor
         self._api = api
@@ -129,7 +137,7 @@ class Agent:
             reconcile.PAUSE: hypervisor.pause,
             reconcile.SUSPEND: hypervisor.suspend,
         }
-        self._wanted = HostWanted("", host)
+        self._wanted = DesiredHostState("", host)
         self._off: set[str] = set()  # servers that are to be off
         self._known = False  # what is wanted has been heard at least once
         self._woken = asyncio.Event()

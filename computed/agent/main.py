@@ -20,10 +20,10 @@ from computed.agent.libvirt_driver import LibvirtHypervisor
 from computed.agent.libvirtd import Libvirtd
 from computed.agent.loop import Agent, Orders
 from computed.agent.meters import measure_for_ever, open_meters
-from computed.agent.nvram import Memory
+from computed.agent.nvram import NvramStore
 from computed.agent.outbox import METERS
-from computed.agent.paths import Place
-from computed.agent.rpc import Asked, listen
+from computed.agent.paths import HostPaths
+from computed.agent.rpc import AgentRpc, listen
 from computed.contract import Capacity
 from core.installation import Installation
 from core.observability.metrics import Metrics
@@ -38,7 +38,7 @@ KIB = 1024
 RESERVED_MB = 512  # of the machine's memory, for the cloud itself
 
 
-def capacity_of(place: Place, kind: str) -> Capacity:
+def capacity_of(place: HostPaths, kind: str) -> Capacity:
     """What this machine offers to guests."""
     lines = Path("/proc/meminfo").read_text().splitlines()
     total_kib = next(int(line.split()[1]) for line in lines if line.startswith("MemTotal:"))
@@ -60,7 +60,7 @@ async def serve(data: Path) -> None:
     """Run until told to stop."""
     installation = Installation(data)
     config = installation.config()
-    place = Place.of(installation, config)
+    place = HostPaths.of(installation, config)
     env = RealEnv()
     make_directory(place.machines)
     await ensure(host_namespace(installation))
@@ -73,9 +73,11 @@ async def serve(data: Path) -> None:
     api = LinkedApi(link, place.host, installation)
     freezer = Freezer(lambda _: hypervisor, place.machines)
     freezer.recover()
-    asked = await listen(env, installation, [place.host], Asked(env, lambda _: hypervisor, freezer))
+    asked = await listen(
+        env, installation, [place.host], AgentRpc(env, lambda _: hypervisor, freezer)
+    )
     boots_max = None if kind == "kvm" else os.cpu_count()
-    memory = Memory(place.machines, api)
+    memory = NvramStore(place.machines, api)
     orders = Orders(place.orders)
     agent = Agent(place.host, hypervisor, api, orders, boots_max=boots_max, memory=memory)
 
@@ -92,7 +94,7 @@ async def serve(data: Path) -> None:
         asyncio.create_task(measure_for_ever(meters)),
         asyncio.create_task(libvirtd.keep(host_uuid)),
     ]
-    told = asyncio.create_task(daemon.until_told(asyncio.Event()))
+    told = asyncio.create_task(daemon.wait_for_signal(asyncio.Event()))
     await daemon.while_running(told, running)
     for task in running:
         task.cancel()

@@ -21,7 +21,7 @@ EVERY_S = 30.0  # for a host that dies
 FILE_BYTES_MAX = 4 << 20  # of which firmware has half a MiB
 
 
-class Keeper(Protocol):
+class NvramApi(Protocol):
     """The Compute API, which has it compressed."""
 
     async def firmware(self, server_id: str) -> bytes:
@@ -33,10 +33,10 @@ class Keeper(Protocol):
         ...
 
 
-class Memory:
+class NvramStore:
     """Of the machines of one host. `directory`: where their files are."""
 
-    def __init__(self, directory: Path, keeper: Keeper) -> None:
+    def __init__(self, directory: Path, keeper: NvramApi) -> None:
         self._directory = directory
         self._keeper = keeper
         self._kept: dict[str, int] = {}  # when the file was written that the API has, by server

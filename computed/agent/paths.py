@@ -14,7 +14,7 @@ DIRECTORY = "compute"
 
 
 @dataclass(frozen=True)
-class Place:
+class HostPaths:
     """Paths and names of one host."""
 
     host: str
@@ -22,7 +22,7 @@ class Place:
     directory: Path
 
     @classmethod
-    def of(cls, installation: Installation, config: Config) -> Place:
+    def of(cls, installation: Installation, config: Config) -> HostPaths:
         """The place of this machine; its directory is made."""
         directory = installation.data / DIRECTORY
         make_directory(directory)

@@ -19,13 +19,13 @@ from computed.contract import (
     RUNNING,
     STOPPED,
     SUSPENDED,
+    DesiredHostState,
+    DesiredServer,
     Disk,
     Domain,
-    HostWanted,
     Interface,
     Observed,
     Order,
-    Wanted,
 )
 
 # Verbs of a step. All but DONE are verbs of the hypervisor with the same name. SHUTDOWN asks the guest; whoever performs it
@@ -58,7 +58,7 @@ class Step(msgspec.Struct, frozen=True):
 
 
 def steps(
-    wanted: HostWanted, observed: Mapping[str, Observed], done: Mapping[str, int]
+    wanted: DesiredHostState, observed: Mapping[str, Observed], done: Mapping[str, int]
 ) -> list[Step]:
     """What to do now. `done`: the highest order carried out, by server id, as the host remembers durably."""
     found: list[Step] = []
@@ -69,7 +69,7 @@ def steps(
     return found
 
 
-def steps_of(wanted: Wanted, seen: Observed, carried_out: int) -> list[Step]:
+def steps_of(wanted: DesiredServer, seen: Observed, carried_out: int) -> list[Step]:
     """The same for one server."""
     domain, name = wanted.domain, wanted.server_id
     if domain is None or wanted.power == ABSENT:
@@ -92,7 +92,7 @@ def steps_of(wanted: Wanted, seen: Observed, carried_out: int) -> list[Step]:
     return found + power + ([] if asleep else grown(domain, orders))
 
 
-def plugging(wanted: Wanted, domain: Domain, seen: Observed) -> list[Step]:
+def plugging(wanted: DesiredServer, domain: Domain, seen: Observed) -> list[Step]:
     """What differs between a machine's devices and those wanted; what goes, goes first."""
     name = domain.server_id
     disks = {disk.attachment_id: disk for disk in domain.disks}
@@ -123,7 +123,9 @@ def grown(domain: Domain, orders: list[Order]) -> list[Step]:
     ]
 
 
-def power_steps(wanted: Wanted, domain: Domain, power: str, orders: list[Order]) -> list[Step]:
+def power_steps(
+    wanted: DesiredServer, domain: Domain, power: str, orders: list[Order]
+) -> list[Step]:
     """What leads from one power state to another; `orders` are those still open."""
     name, last = wanted.server_id, max((order.id for order in orders), default=0)
     kinds = {order.kind for order in orders}
@@ -149,7 +151,7 @@ def power_steps(wanted: Wanted, domain: Domain, power: str, orders: list[Order])
     return [Step(name, DONE, order=last)] if settled and ORDER_RESIZE not in kinds else []
 
 
-def stopping(wanted: Wanted, power: str, last: int) -> list[Step]:
+def stopping(wanted: DesiredServer, power: str, last: int) -> list[Step]:
     """A machine that is to be off; orders to start it were taken back."""
     name = wanted.server_id
     if power == RUNNING and wanted.stop_s > 0:

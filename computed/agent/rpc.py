@@ -35,7 +35,7 @@ class Password(msgspec.Struct, frozen=True):
     password: str
 
 
-class Asked:
+class AgentRpc:
     """Answers for the machines of this process; `holder` finds the hypervisor of a server, or raises NotFound."""
 
     def __init__(
@@ -100,7 +100,7 @@ class Asked:
 
 
 async def listen(
-    env: Env, installation: Installation, hosts: list[str], asked: Asked
+    env: Env, installation: Installation, hosts: list[str], asked: AgentRpc
 ) -> FrameServer:
     """Answer at the socket of each of these hosts."""
     calls = ServiceCalls(asked.handle)

@@ -11,7 +11,7 @@ from typing import Any
 
 import msgspec
 
-from computed.contract import HostReport, HostWanted, Remembered
+from computed.contract import DesiredHostState, HostReport, Remembered
 from computed.db import hosts, servers
 from computed.guest import metadata
 from computed.guest.metadata import Facts
@@ -20,7 +20,7 @@ from computed.jobs import devices
 from computed.scheduler import select_host
 from computed.service import Service
 from computed.tables import server as tables
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
 from core.sql import rows
@@ -69,7 +69,7 @@ class HostCalls:
         found.append(Route("POST", kept, guests, self.set_password, 200))
         return found
 
-    async def wanted(self, call: Call) -> Answer:
+    async def wanted(self, call: ApiRequest) -> ApiResponse:
         """All servers of a host, once they differ from what it has seen or its time is over."""
         host = _host(call)
         seen = call.query.get("seen") or ""
@@ -85,7 +85,7 @@ class HostCalls:
             await feed.wait(step_s, mark)
             left_s -= step_s
 
-    async def reported(self, call: Call) -> None:
+    async def reported(self, call: ApiRequest) -> None:
         """What a host has."""
         host = _host(call)
         try:
@@ -103,13 +103,13 @@ class HostCalls:
             async with self._database.write() as db:
                 await observed_state.hear(db, self._service, host, given)
 
-    async def firmware(self, call: Call) -> Answer:
+    async def firmware(self, call: ApiRequest) -> ApiResponse:
         """What the UEFI of a server remembers, for the host that it has come to."""
         async with self._database.read() as db:
             row = await rows.by_id(db, servers.FIRMWARE, await _own(db, call))
         return _json(Remembered(row["variables"] if row else b""))
 
-    async def keep_firmware(self, call: Call) -> None:
+    async def keep_firmware(self, call: ApiRequest) -> None:
         """The same, from the host that it is on."""
         _host(call)  # whoever else asks is refused before anything of his is read
         try:
@@ -121,7 +121,7 @@ class HostCalls:
             await rows.delete(db, servers.FIRMWARE, servers.FIRMWARE.c.id == server_id)
             await rows.insert(db, servers.FIRMWARE, {"id": server_id, "variables": given.variables})
 
-    async def metadata(self, call: Call) -> Answer:
+    async def metadata(self, call: ApiRequest) -> ApiResponse:
         """What the guest behind a port is told."""
         call.allow()
         async with self._database.read() as db:
@@ -142,9 +142,9 @@ class HostCalls:
         if found is None:
             raise Fault(404, "There is nothing at that path.")
         kind = "application/json" if segments and segments[-1].endswith(".json") else "text/plain"
-        return Answer(found, headers=(("Content-Type", kind),))
+        return ApiResponse(found, headers=(("Content-Type", kind),))
 
-    async def why(self, call: Call) -> dict[str, Any]:
+    async def why(self, call: ApiRequest) -> dict[str, Any]:
         """Why a server is where it is, or nowhere."""
         call.allow()
         async with self._database.read() as db:
@@ -160,23 +160,23 @@ class HostCalls:
             "host_count": known,
         }
 
-    async def _behind(self, db: Connection, call: Call) -> Row:
+    async def _behind(self, db: Connection, call: ApiRequest) -> Row:
         """The server behind the port in the path. Raises Fault 404."""
         where = tables.nic.c.port_id == call.variables["port_id"]
-        nic = await rows.first(db, tables.nic.select().where(where))
+        nic = await rows.fetch_one(db, tables.nic.select().where(where))
         if nic is None:
             raise Fault(404, "There is no server at that port.")
         return await servers.get(db, nic["server_id"])
 
-    async def password(self, call: Call) -> Answer:
+    async def password(self, call: ApiRequest) -> ApiResponse:
         """The password that a guest has set; empty before, which is how Windows (cloudbase-init) learns that it may."""
         call.allow()
         async with self._database.read() as db:
             row = await self._behind(db, call)
         kind = ("Content-Type", "text/plain")
-        return Answer((row["password"] or "").encode(), headers=(kind,))
+        return ApiResponse((row["password"] or "").encode(), headers=(kind,))
 
-    async def set_password(self, call: Call) -> Answer:
+    async def set_password(self, call: ApiRequest) -> ApiResponse:
         """Keep the password that a guest has made and encrypted; once, until its user has cleared it."""
         call.allow()
         if not 0 < len(call.raw) <= PASSWORD_BYTES_MAX:
@@ -187,10 +187,10 @@ class HostCalls:
                 raise conflict("The password has been set before.")
             text = call.raw.decode("utf-8", "replace")
             await servers.change(db, self._service, row["id"], password=text)
-        return Answer(b"", headers=(("Content-Type", "text/plain"),))
+        return ApiResponse(b"", headers=(("Content-Type", "text/plain"),))
 
 
-def _host(call: Call) -> str:
+def _host(call: ApiRequest) -> str:
     """The host in the path, for which the caller may speak. Raises Fault 403."""
     call.allow()
     host = call.variables["host"]
@@ -199,7 +199,7 @@ def _host(call: Call) -> str:
     return host
 
 
-async def _own(db: Connection, call: Call) -> str:
+async def _own(db: Connection, call: ApiRequest) -> str:
     """The server in the path, which is on the caller's host. Raises Fault 403, 404."""
     host, server_id = _host(call), call.variables["server_id"]
     if (await servers.get(db, server_id))["host"] != host:
@@ -214,5 +214,5 @@ def _seconds(text: str | None) -> float:
         raise bad_request("wait_s is a number of seconds.") from None
 
 
-def _json(found: HostWanted | Remembered) -> Answer:
-    return Answer(msgspec.json.encode(found), headers=(("Content-Type", "application/json"),))
+def _json(found: DesiredHostState | Remembered) -> ApiResponse:
+    return ApiResponse(msgspec.json.encode(found), headers=(("Content-Type", "application/json"),))

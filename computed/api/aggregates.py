@@ -6,7 +6,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed.access import allow_own, is_admin, own_project
+from computed.access import authorize_for_project, caller_project, is_admin
 from computed.api import listing
 from computed.api.paths import both
 from computed.api.schemas import aggregate_metadata, edged_name, one, whole
@@ -17,10 +17,10 @@ from computed.service import Service
 from computed.tables import host as tables
 from computed.times import precise
 from core.api.action import Action, Actions
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
-from core.api.schema import Shape, array, choice, nullable, plain_object, text
+from core.api.schema import ObjectSchema, any_object, array, choice, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -29,13 +29,13 @@ API = "os_compute_api:"
 AGGREGATES, GROUPS = tables.aggregate, tables.server_group
 ZONE = nullable(text(1, 255, pattern=r"[^:]*\S[^:]*"))
 CREATE = one(
-    "aggregate", Shape({"name": edged_name, "availability_zone": ZONE}, ["name"], more=False)
+    "aggregate", ObjectSchema({"name": edged_name, "availability_zone": ZONE}, ["name"], more=False)
 )
 UPDATE = one(
-    "aggregate", Shape({"name": edged_name, "availability_zone": ZONE}, more=False, least=1)
+    "aggregate", ObjectSchema({"name": edged_name, "availability_zone": ZONE}, more=False, least=1)
 )
-HOST = Shape({"host": text(1, 255)}, ["host"], more=False)
-METADATA = Shape({"metadata": aggregate_metadata}, ["metadata"], more=False)
+HOST = ObjectSchema({"host": text(1, 255)}, ["host"], more=False)
+METADATA = ObjectSchema({"metadata": aggregate_metadata}, ["metadata"], more=False)
 POLICIES = ("anti-affinity", "affinity", "soft-anti-affinity", "soft-affinity")
 
 
@@ -68,13 +68,13 @@ class Aggregates:
                     f"{API}compute:aggregates:images",
                     self.images,
                     202,
-                    plain_object,
+                    any_object,
                     since=(2, 81),
                 ),
             ]
         )
 
-    def _shown(self, call: Call, row: Row) -> dict[str, Any]:
+    def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         body = {
             "id": row["number"],
             "name": row["name"],
@@ -90,27 +90,27 @@ class Aggregates:
             body["uuid"] = row["id"]
         return body
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         wanted = call.variables["aggregate_id"]
         for row in await hosts.aggregates(db):
             if str(row["number"]) == wanted:
                 return row
         raise Fault(404, f"Aggregate {wanted[:80]} could not be found.")
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All."""
         call.allow()
         async with self._database.read() as db:
             held = await hosts.aggregates(db)
         return {"aggregates": [self._shown(call, row) for row in held]}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         call.allow()
         async with self._database.read() as db:
             return {"aggregate": self._shown(call, await self._row(db, call))}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """A new one."""
         call.allow()
         given = call.part("aggregate")
@@ -133,12 +133,14 @@ class Aggregates:
             body.pop(name)
         return {"aggregate": body}
 
-    async def _write(self, db: Connection, call: Call, row: Row, columns: Row) -> dict[str, Any]:
+    async def _write(
+        self, db: Connection, call: ApiRequest, row: Row, columns: Row
+    ) -> dict[str, Any]:
         columns["updated_us"] = self._service.now_us()
         await rows.update(db, AGGREGATES, row["id"], columns)
         return {"aggregate": self._shown(call, {**row, **columns})}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Another name or zone."""
         call.allow()
         given = call.part("aggregate")
@@ -155,7 +157,7 @@ class Aggregates:
                 columns["metadata"] = {**row["metadata"], **zone}
             return await self._write(db, call, row, columns)
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove one that has no host."""
         call.allow()
         async with self._database.write() as db:
@@ -164,7 +166,7 @@ class Aggregates:
                 raise bad_request("Cannot remove host from aggregate: Host aggregate is not empty.")
             await rows.delete(db, AGGREGATES, AGGREGATES.c.id == row["id"])
 
-    async def add_host(self, call: Call) -> dict[str, Any]:
+    async def add_host(self, call: ApiRequest) -> dict[str, Any]:
         """A host in it; a host is in one zone only."""
         call.allow()
         name = call.body["add_host"]["host"]
@@ -182,7 +184,7 @@ class Aggregates:
                     )
             return await self._write(db, call, row, {"hosts": [*row["hosts"], name]})
 
-    async def remove_host(self, call: Call) -> dict[str, Any]:
+    async def remove_host(self, call: ApiRequest) -> dict[str, Any]:
         """A host out of it."""
         call.allow()
         name = call.body["remove_host"]["host"]
@@ -195,7 +197,7 @@ class Aggregates:
             left = [host for host in row["hosts"] if host != name]
             return await self._write(db, call, row, {"hosts": left})
 
-    async def set_metadata(self, call: Call) -> dict[str, Any]:
+    async def set_metadata(self, call: ApiRequest) -> dict[str, Any]:
         """Add to its metadata; null removes a key."""
         call.allow()
         given = call.body["set_metadata"]["metadata"]
@@ -205,7 +207,7 @@ class Aggregates:
             merged = {key: value for key, value in merged.items() if value is not None}
             return await self._write(db, call, row, {"metadata": merged})
 
-    async def images(self, call: Call) -> None:
+    async def images(self, call: ApiRequest) -> None:
         """Hosts keep no images, so there is nothing to fetch ahead."""
         call.allow()
         async with self._database.read() as db:
@@ -213,21 +215,21 @@ class Aggregates:
         raise not_built("Caching images on hosts: disks are read from the ring;")
 
 
-OLD_GROUP = Shape(
+OLD_GROUP = ObjectSchema(
     {"name": edged_name, "policies": array(choice(*POLICIES), least=1, most=1)},
     ["name", "policies"],
     more=False,
 )
-NEW_GROUP = Shape(
+NEW_GROUP = ObjectSchema(
     {
         "name": edged_name,
         "policy": choice(*POLICIES),
-        "rules": Shape({"max_server_per_host": whole(1)}, more=False),
+        "rules": ObjectSchema({"max_server_per_host": whole(1)}, more=False),
     },
     ["name", "policy"],
     more=False,
 )
-GROUP = Shape({"server_group": plain_object}, ["server_group"], more=False)
+GROUP = ObjectSchema({"server_group": any_object}, ["server_group"], more=False)
 
 
 class ServerGroups:
@@ -253,10 +255,10 @@ class ServerGroups:
             ]
         )
 
-    async def _shown(self, db: Connection, call: Call, row: Row) -> dict[str, Any]:
+    async def _shown(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         version, table = call.microversion, servers.TABLE
         same = (table.c.group_id == row["id"], table.c.deleted_us == 0)
-        held = await rows.rows(db, sa.select(table.c.id).where(*same).order_by(table.c.number))
+        held = await rows.fetch_all(db, sa.select(table.c.id).where(*same).order_by(table.c.number))
         body: dict[str, Any] = {
             "id": row["id"],
             "name": row["name"],
@@ -270,7 +272,7 @@ class ServerGroups:
             body |= {"project_id": row["project_id"], "user_id": row["user_id"]}
         return body
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         call.absence_is_open = True
         row = await rows.by_id(db, GROUPS, call.variables["group_id"])
         if row is None or (row["project_id"] != call.identity.project_id and not is_admin(call)):
@@ -280,26 +282,26 @@ class ServerGroups:
         call.allow(of={"project_id": row["project_id"], "user_id": row["user_id"]})
         return row
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Those of the project, or all for administrators who ask."""
-        allow_own(call)
+        authorize_for_project(call)
         where = [GROUPS.c.project_id == call.identity.project_id]
         if "all_projects" in call.query and call.may(f"{API}os-server-groups:index:all_projects"):
             where = []
         statement = sa.select(GROUPS).where(*where).order_by(GROUPS.c.created_us)
         start = listing.whole(call, "offset") or 0
         async with self._database.read() as db:
-            held = (await rows.rows(db, statement))[start : start + listing.limit_of(call)]
+            held = (await rows.fetch_all(db, statement))[start : start + listing.limit_of(call)]
             return {"server_groups": [await self._shown(db, call, row) for row in held]}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         async with self._database.read() as db:
             return {"server_group": await self._shown(db, call, await self._row(db, call))}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """A new one."""
-        allow_own(call)
+        authorize_for_project(call)
         given, version = call.part("server_group"), call.microversion
         (NEW_GROUP if version >= (2, 64) else OLD_GROUP)(given, "server_group")
         policy = given.get("policy") or given["policies"][0]
@@ -310,7 +312,7 @@ class ServerGroups:
         rules = {name: int(value) for name, value in (given.get("rules") or {}).items()}
         row = {
             "id": self._service.new_id(),
-            "project_id": own_project(call),
+            "project_id": caller_project(call),
             "user_id": call.identity.user_id,
             "name": given["name"],
             "policy": policy,
@@ -325,7 +327,7 @@ class ServerGroups:
             await rows.insert(db, GROUPS, row)
             return {"server_group": await self._shown(db, call, row)}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove it; its servers stay where they are."""
         async with self._database.write() as db:
             row = await self._row(db, call)

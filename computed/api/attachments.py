@@ -6,20 +6,20 @@ from collections.abc import Sequence
 from typing import Any
 
 from computed import states
-from computed.access import allowed
+from computed.access import get_authorized_server
 from computed.api import listing
 from computed.api.paths import both
-from computed.api.schemas import any_address, flag, one, tag, truth, uuid
+from computed.api.schemas import any_address, as_bool, flag, one, tag, uuid
 from computed.create import request as create_request
 from computed.db import servers
-from computed.db.servers import Doing
+from computed.db.servers import ActionStart
 from computed.fault import absent
 from computed.jobs import devices, hotplug
 from computed.service import Service
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
-from core.api.schema import Shape, anything, array, nullable, text
+from core.api.schema import ObjectSchema, any_value, array, nullable, text
 from core.errors import NotFound, Refused
 from core.sql import rows
 from core.sql.database import Connection
@@ -29,7 +29,7 @@ from networkd.port_api import Port
 API = "os_compute_api:"
 ATTACH = one(
     "volumeAttachment",
-    Shape(
+    ObjectSchema(
         {
             "volumeId": uuid,
             "device": nullable(text(1, 255, pattern=r"(/dev/)?[a-z0-9/]+")),
@@ -42,13 +42,13 @@ ATTACH = one(
 )
 UPDATE = one(
     "volumeAttachment",
-    Shape(
+    ObjectSchema(
         {
             "volumeId": uuid,
             "delete_on_termination": flag,
-            "device": anything,
+            "device": any_value,
             "serverId": uuid,
-            "tag": anything,
+            "tag": any_value,
             "id": uuid,
         },
         ["volumeId"],
@@ -57,11 +57,13 @@ UPDATE = one(
 )
 PLUG = one(
     "interfaceAttachment",
-    Shape(
+    ObjectSchema(
         {
             "net_id": uuid,
             "port_id": uuid,
-            "fixed_ips": array(Shape({"ip_address": any_address}, ["ip_address"]), least=1, most=1),
+            "fixed_ips": array(
+                ObjectSchema({"ip_address": any_address}, ["ip_address"]), least=1, most=1
+            ),
             "tag": tag,
         },
         more=False,
@@ -69,7 +71,7 @@ PLUG = one(
 )
 
 
-def disk_shown(call: Call, row: Row) -> dict[str, Any]:
+def disk_shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """An attached volume."""
     version = call.microversion
     body: dict[str, Any] = {
@@ -114,29 +116,29 @@ class VolumeAttachments:
         held = await servers.disks_of(db, row["id"])
         return [one for one in held if not one["hidden"] and one["volume_id"]]
 
-    async def _disk(self, db: Connection, call: Call, row: Row) -> Row:
+    async def _disk(self, db: Connection, call: ApiRequest, row: Row) -> Row:
         wanted = call.variables["volume_id"]
         for disk in await self._disks(db, row):
             if disk["volume_id"] == wanted:
                 return disk
         raise Fault(404, f"Instance {row['id']} is not attached to volume {wanted[:80]}.")
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All."""
         async with self._database.read() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             held = await self._disks(db, row)
         start = listing.whole(call, "offset") or 0
         held = held[start : start + listing.limit_of(call)]
         return {"volumeAttachments": [disk_shown(call, disk) for disk in held]}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         async with self._database.read() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             return {"volumeAttachment": disk_shown(call, await self._disk(db, call, row))}
 
-    async def attach(self, call: Call) -> Answer:
+    async def attach(self, call: ApiRequest) -> ApiResponse:
         """Reserve the volume; the host plugs it in."""
         given = call.part("volumeAttachment")
         version = call.microversion
@@ -148,11 +150,11 @@ class VolumeAttachments:
         async with self._database.write() as db:
             disk = await self._attach(db, call, given)
         self._service.wake()
-        return Answer({"volumeAttachment": disk_shown(call, disk)})
+        return ApiResponse({"volumeAttachment": disk_shown(call, disk)})
 
-    async def _attach(self, db: Connection, call: Call, given: Row) -> Row:
+    async def _attach(self, db: Connection, call: ApiRequest, given: Row) -> Row:
         """The disk, its volume's attachment and the job, or none of them."""
-        row = await allowed(db, call)
+        row = await get_authorized_server(db, call)
         servers.check_unlocked(call, row)
         servers.check(row, "attach_volume")
         shelved = row["vm_state"] in {states.SHELVED, states.OFFLOADED}
@@ -171,12 +173,12 @@ class VolumeAttachments:
             disk = await devices.claim_disk(db, self._service, row, disk)
         except Refused as error:
             raise bad_request(error.message) from None
-        doing = Doing("attach_volume", "disk.attach", row["task_state"])
+        doing = ActionStart("attach_volume", "disk.attach", row["task_state"])
         await servers.begin(db, self._service, call, row, doing, part_id=disk["id"])
         return disk
 
     async def _new_disk(
-        self, db: Connection, call: Call, row: Row, held: Sequence[Row], given: Row
+        self, db: Connection, call: ApiRequest, row: Row, held: Sequence[Row], given: Row
     ) -> Row:
         volume_id = given["volumeId"]
         try:
@@ -204,41 +206,41 @@ class VolumeAttachments:
             size_gb=volume.size_gb,
             device=create_request.free_device(taken),
             tag=given.get("tag"),
-            delete_with_server=truth(given.get("delete_on_termination", False)),
+            delete_with_server=as_bool(given.get("delete_on_termination", False)),
             position=len(held),
         )
         return disk | {"server_id": row["id"]}
 
-    async def update(self, call: Call) -> None:
+    async def update(self, call: ApiRequest) -> None:
         """Whether the volume goes with the server (2.85). Another volume in its place is not built."""
         given = call.part("volumeAttachment")
         async with self._database.write() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             disk = await self._disk(db, call, row)
             if given["volumeId"] != disk["volume_id"]:
                 call.allow(f"{API}os-volumes-attachments:swap")
                 raise Fault(501, "Swapping a volume is not built.")
             if call.microversion < (2, 85):
                 raise bad_request("The old and new volume must be different.")
-            goes = truth(given.get("delete_on_termination", False))
+            goes = as_bool(given.get("delete_on_termination", False))
             await rows.update(db, servers.DISKS, disk["id"], {"delete_with_server": goes})
 
-    async def detach(self, call: Call) -> None:
+    async def detach(self, call: ApiRequest) -> None:
         """Take it out."""
         async with self._database.write() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
             servers.check(row, "detach_volume")
             disk = await self._disk(db, call, row)
             if disk["boot_index"] == 0:
                 raise Fault(403, f"Can't detach root device volume {disk['volume_id']}")
-            await hotplug.give_way(db, self._service, row["id"], disk["id"])
-            doing = Doing("detach_volume", "disk.detach", row["task_state"])
+            await hotplug.cancel_pending_attach(db, self._service, row["id"], disk["id"])
+            doing = ActionStart("detach_volume", "disk.detach", row["task_state"])
             await servers.begin(db, self._service, call, row, doing, part_id=disk["id"])
         self._service.wake()
 
 
-def nic_shown(call: Call, row: Row, port: Port | None) -> dict[str, Any]:
+def nic_shown(call: ApiRequest, row: Row, port: Port | None) -> dict[str, Any]:
     """An interface."""
     fixed = () if port is None else port.addresses
     body: dict[str, Any] = {
@@ -273,26 +275,26 @@ class Interfaces:
             ]
         )
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All."""
         async with self._database.read() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             nics = await servers.nics_of(db, row["id"])
             ports = await devices.ports_of(db, self._service, nics)
         shown = [nic_shown(call, nic, ports.get(nic["port_id"])) for nic in nics if nic["port_id"]]
         return {"interfaceAttachments": shown}
 
-    async def _nic(self, db: Connection, call: Call, row: Row) -> Row:
+    async def _nic(self, db: Connection, call: ApiRequest, row: Row) -> Row:
         wanted = call.variables["port_id"]
         for nic in await servers.nics_of(db, row["id"]):
             if nic["port_id"] == wanted:
                 return nic
         raise absent("Port", wanted)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         async with self._database.read() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             nic = await self._nic(db, call, row)
             try:
                 port = await self._service.networks.port(
@@ -302,7 +304,7 @@ class Interfaces:
                 raise absent("Port", nic["port_id"]) from None
         return {"interfaceAttachment": nic_shown(call, nic, port)}
 
-    async def attach(self, call: Call) -> dict[str, Any]:
+    async def attach(self, call: ApiRequest) -> dict[str, Any]:
         """Make or take a port; the host plugs it in."""
         given = call.body.get("interfaceAttachment") or {}
         if given.get("net_id") and given.get("port_id"):
@@ -312,7 +314,7 @@ class Interfaces:
         if "tag" in given and call.microversion < (2, 49):
             raise bad_request("Additional properties are not allowed ('tag' was unexpected)")
         async with self._database.write() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
             servers.check(row, "attach_interface")
             servers.check_placed(row)
@@ -325,12 +327,12 @@ class Interfaces:
             except Refused as error:
                 raise bad_request(error.message) from None
             nic |= {"port_id": port.id, "mac": port.mac, "network_id": port.network_id}
-            doing = Doing("attach_interface", "nic.attach", row["task_state"], 120)
+            doing = ActionStart("attach_interface", "nic.attach", row["task_state"], 120)
             await servers.begin(db, self._service, call, row, doing, part_id=nic["id"])
         self._service.wake()
         return {"interfaceAttachment": nic_shown(call, nic, port)}
 
-    async def _wanted(self, db: Connection, call: Call, row: Row, given: Row) -> Row:
+    async def _wanted(self, db: Connection, call: ApiRequest, row: Row, given: Row) -> Row:
         if given.get("port_id"):
             try:
                 return await create_request.port_row(
@@ -350,14 +352,14 @@ class Interfaces:
             raise bad_request("No suitable network is available to attach.")
         return found.rows[0]
 
-    async def detach(self, call: Call) -> None:
+    async def detach(self, call: ApiRequest) -> None:
         """Take it out."""
         async with self._database.write() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
             servers.check(row, "detach_interface")
             nic = await self._nic(db, call, row)
-            await hotplug.give_way(db, self._service, row["id"], nic["id"])
-            doing = Doing("detach_interface", "nic.detach", row["task_state"], 120)
+            await hotplug.cancel_pending_attach(db, self._service, row["id"], nic["id"])
+            doing = ActionStart("detach_interface", "nic.detach", row["task_state"], 120)
             await servers.begin(db, self._service, call, row, doing, part_id=nic["id"])
         self._service.wake()

@@ -6,7 +6,7 @@ from typing import Any
 
 from computed.api.extension_list import EXTENSIONS
 from computed.version import MICROVERSIONS
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
@@ -14,7 +14,7 @@ from core.api.route import OWN, PUBLIC, Route
 UPDATED = "2013-07-23T11:33:21Z"
 
 
-def version(call: Call) -> dict[str, Any]:
+def version(call: ApiRequest) -> dict[str, Any]:
     """The one version's entry."""
     return {
         "id": "v2.1",
@@ -26,7 +26,7 @@ def version(call: Call) -> dict[str, Any]:
     }
 
 
-def old_version(call: Call) -> dict[str, Any]:
+def old_version(call: ApiRequest) -> dict[str, Any]:
     """Version 2, which is 2.1 without microversions."""
     return {
         "id": "v2.0",
@@ -52,11 +52,11 @@ class Discovery:
             found.append(Route("GET", f"{top}/extensions/{{alias}}", OWN, self.extension))
         return found
 
-    async def all_versions(self, call: Call) -> dict[str, Any]:
+    async def all_versions(self, call: ApiRequest) -> dict[str, Any]:
         """All versions."""
         return {"versions": [old_version(call), version(call)]}
 
-    async def one(self, call: Call) -> dict[str, Any]:
+    async def one(self, call: ApiRequest) -> dict[str, Any]:
         """Version 2.1."""
         body = old_version(call) if "old" in call.request.context else version(call)
         body["links"].append(
@@ -70,12 +70,12 @@ class Discovery:
         ]
         return {"version": body}
 
-    async def extensions(self, call: Call) -> dict[str, Any]:
+    async def extensions(self, call: ApiRequest) -> dict[str, Any]:
         """What version 2 called extensions: all of it is part of 2.1."""
         del call
         return {"extensions": [entry(alias, name) for alias, name in EXTENSIONS.items()]}
 
-    async def extension(self, call: Call) -> dict[str, Any]:
+    async def extension(self, call: ApiRequest) -> dict[str, Any]:
         """One of them."""
         alias = call.variables["alias"]
         if alias not in EXTENSIONS:

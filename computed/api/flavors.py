@@ -11,14 +11,14 @@ import sqlalchemy as sa
 from computed.access import is_admin
 from computed.api import listing
 from computed.api.paths import both, links
-from computed.api.schemas import INT_MAX, edged_name, flag, one, truth, whole
+from computed.api.schemas import INT_MAX, as_bool, edged_name, flag, one, whole
 from computed.db import flavors
 from computed.service import Service
 from core.api.action import Action, Actions
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
-from core.api.schema import Shape, nullable, plain_object, text, wrong
+from core.api.schema import ObjectSchema, any_object, invalid_field, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -35,9 +35,9 @@ def factor(value: Any, where: str) -> None:
     try:
         number = float(value)
     except (TypeError, ValueError):
-        raise wrong(where, value, "is not a number") from None
+        raise invalid_field(where, value, "is not a number") from None
     if isinstance(value, bool) or not math.isfinite(number) or not 0 < number <= FACTOR_MAX:
-        raise wrong(where, value, "is not a positive number")
+        raise invalid_field(where, value, "is not a positive number")
 
 
 def flavor_id(value: Any, where: str) -> None:
@@ -45,12 +45,12 @@ def flavor_id(value: Any, where: str) -> None:
     if isinstance(value, int) and not isinstance(value, bool):
         return
     if not isinstance(value, str) or not ID.fullmatch(value) or value.strip() != value:
-        raise wrong(where, value, "is not a flavor id")
+        raise invalid_field(where, value, "is not a flavor id")
 
 
 def specs(value: Any, where: str) -> None:
     """Extra specs: keys of letters, digits and a few marks; text or numbers."""
-    plain_object(value, where)
+    any_object(value, where)
     for key, item in value.items():
         if not SPEC_KEY.fullmatch(key):
             raise bad_request(
@@ -61,10 +61,10 @@ def specs(value: Any, where: str) -> None:
             or not isinstance(item, (str, int, float))
             or len(str(item)) > 255
         ):
-            raise wrong(f"{where}.{key}", item, "is not text of at most 255 characters")
+            raise invalid_field(f"{where}.{key}", item, "is not text of at most 255 characters")
 
 
-NEW = Shape(
+NEW = ObjectSchema(
     {
         "name": edged_name,
         "id": nullable(flavor_id),
@@ -82,10 +82,10 @@ NEW = Shape(
 )
 CREATE = one("flavor", NEW)
 UPDATE = one(
-    "flavor", Shape({"description": nullable(text(0, 65535))}, ["description"], more=False)
+    "flavor", ObjectSchema({"description": nullable(text(0, 65535))}, ["description"], more=False)
 )
 SPECS = one("extra_specs", specs)
-PROJECT = Shape({"tenant": text(1, 255)}, ["tenant"], more=False)
+PROJECT = ObjectSchema({"tenant": text(1, 255)}, ["tenant"], more=False)
 SORTS = {
     "flavorid": "id",
     "id": "id",
@@ -105,7 +105,7 @@ SORTS = {
 }
 
 
-def shown(call: Call, row: Row) -> dict[str, Any]:
+def shown(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A flavor in full."""
     body: dict[str, Any] = {
         "id": row["id"],
@@ -163,20 +163,20 @@ class Flavors:
                 Route("GET", many, f"{extra}:index", self.specs),
                 Route("POST", many, f"{extra}:create", self.add_specs, 200, SPECS),
                 Route("GET", key, f"{extra}:show", self.spec),
-                Route("PUT", key, f"{extra}:update", self.set_spec, 200, plain_object),
+                Route("PUT", key, f"{extra}:update", self.set_spec, 200, any_object),
                 Route("DELETE", key, f"{extra}:delete", self.remove_spec),
                 Route("GET", f"{single}/os-flavor-access", access, self.access),
                 Actions("POST", f"{single}/action", actions).route,
             ]
         )
 
-    async def _visible(self, db: Connection, call: Call) -> Row:
+    async def _visible(self, db: Connection, call: ApiRequest) -> Row:
         row = await flavors.get(db, call.variables["flavor_id"])
         if not is_admin(call) and not await flavors.may_use(db, row, call.identity.project_id):
             raise Fault(404, f"Flavor {row['id']} could not be found.")
         return row
 
-    def _conditions(self, call: Call) -> list[sa.ColumnElement[bool]]:
+    def _conditions(self, call: ApiRequest) -> list[sa.ColumnElement[bool]]:
         found: list[sa.ColumnElement[bool]] = []
         for name, column in (("minRam", "ram_mb"), ("minDisk", "disk_gb")):
             raw = call.query.get(name)
@@ -193,7 +193,7 @@ class Flavors:
             found.append(TABLE.c.public == listing.truth(asked, "is_public"))
         return found
 
-    async def _page(self, call: Call) -> listing.Page:
+    async def _page(self, call: ApiRequest) -> listing.Page:
         call.allow(of={"project_id": call.identity.project_id})
         key = call.query.get("sort_key") or "flavorid"
         direction = call.query.get("sort_dir") or "asc"
@@ -203,9 +203,9 @@ class Flavors:
         order = [column.asc() if direction == "asc" else column.desc(), TABLE.c.id.asc()]
         statement = sa.select(TABLE).where(*self._conditions(call)).order_by(*order)
         async with self._database.read() as db:
-            return listing.cut(call, await rows.rows(db, statement))
+            return listing.cut(call, await rows.fetch_all(db, statement))
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Names and links."""
         found = await self._page(call)
         brief = []
@@ -220,13 +220,13 @@ class Flavors:
             brief.append(item)
         return {"flavors": brief} | listing.next_link(call, "flavors_links", found)
 
-    async def detail(self, call: Call) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """With everything."""
         found = await self._page(call)
         body: dict[str, Any] = {"flavors": [shown(call, row) for row in found.rows]}
         return body | listing.next_link(call, "flavors_links", found)
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """A new flavor."""
         call.allow()
         given = call.part("flavor")
@@ -245,7 +245,7 @@ class Flavors:
             ephemeral_gb=int(given.get("OS-FLV-EXT-DATA:ephemeral") or 0),
             swap_mb=int(given.get("swap") or 0),
             rxtx_factor=float(given.get("rxtx_factor") or 1.0),
-            public=truth(given.get("os-flavor-access:is_public", True)),
+            public=as_bool(given.get("os-flavor-access:is_public", True)),
             description=given.get("description"),
         )
         async with self._database.write() as db:
@@ -259,13 +259,13 @@ class Flavors:
     async def _grant(self, db: Connection, flavor: str, project_id: str) -> None:
         await rows.insert(db, ACCESS, {"flavor_id": flavor, "project_id": project_id})
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show a flavor."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
             return {"flavor": shown(call, await self._visible(db, call))}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change its description."""
         call.allow()
         async with self._database.write() as db:
@@ -274,33 +274,33 @@ class Flavors:
             await rows.update(db, TABLE, row["id"], changes)
         return {"flavor": shown(call, {**row, **changes})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove it; servers keep what they were made with."""
         call.allow()
         async with self._database.write() as db:
             row = await flavors.get(db, call.variables["flavor_id"])
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
 
-    async def specs(self, call: Call) -> dict[str, Any]:
+    async def specs(self, call: ApiRequest) -> dict[str, Any]:
         """All extra specs."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
             return {"extra_specs": (await self._visible(db, call))["extra_specs"]}
 
-    async def add_specs(self, call: Call) -> dict[str, Any]:
+    async def add_specs(self, call: ApiRequest) -> dict[str, Any]:
         """Add to them."""
         call.allow()
         given = {key: str(value) for key, value in call.part("extra_specs").items()}
         await self._write_specs(call, given)
         return {"extra_specs": given}
 
-    async def _write_specs(self, call: Call, given: dict[str, str]) -> None:
+    async def _write_specs(self, call: ApiRequest, given: dict[str, str]) -> None:
         async with self._database.write() as db:
             row = await flavors.get(db, call.variables["flavor_id"])
             changes = {"extra_specs": {**row["extra_specs"], **given}}
             await rows.update(db, TABLE, row["id"], changes)
 
-    async def spec(self, call: Call) -> dict[str, Any]:
+    async def spec(self, call: ApiRequest) -> dict[str, Any]:
         """One of them."""
         call.allow(of={"project_id": call.identity.project_id})
         key = call.variables["key"]
@@ -310,7 +310,7 @@ class Flavors:
             raise Fault(404, f"Flavor has no extra specs with key {key[:80]}.")
         return {key: held[key]}
 
-    async def set_spec(self, call: Call) -> dict[str, Any]:
+    async def set_spec(self, call: ApiRequest) -> dict[str, Any]:
         """Set one."""
         call.allow()
         key = call.variables["key"]
@@ -321,7 +321,7 @@ class Flavors:
         await self._write_specs(call, given)
         return given
 
-    async def remove_spec(self, call: Call) -> None:
+    async def remove_spec(self, call: ApiRequest) -> None:
         """Remove one."""
         call.allow()
         key = call.variables["key"]
@@ -333,7 +333,7 @@ class Flavors:
             await rows.update(db, TABLE, row["id"], {"extra_specs": left})
 
     async def _listed(self, db: Connection, row: Row) -> dict[str, Any]:
-        held = await rows.rows(
+        held = await rows.fetch_all(
             db,
             sa.select(ACCESS).where(ACCESS.c.flavor_id == row["id"]).order_by(ACCESS.c.project_id),
         )
@@ -343,7 +343,7 @@ class Flavors:
             ]
         }
 
-    async def access(self, call: Call) -> dict[str, Any]:
+    async def access(self, call: ApiRequest) -> dict[str, Any]:
         """Projects that may use a private one."""
         call.allow()
         async with self._database.read() as db:
@@ -352,7 +352,7 @@ class Flavors:
                 raise Fault(404, "Access list not available for public flavors.")
             return await self._listed(db, row)
 
-    async def add_access(self, call: Call) -> dict[str, Any]:
+    async def add_access(self, call: ApiRequest) -> dict[str, Any]:
         """Let a project use it."""
         call.allow()
         project_id = call.body["addTenantAccess"]["tenant"]
@@ -368,7 +368,7 @@ class Flavors:
             await self._grant(db, row["id"], project_id)
             return await self._listed(db, row)
 
-    async def remove_access(self, call: Call) -> dict[str, Any]:
+    async def remove_access(self, call: ApiRequest) -> dict[str, Any]:
         """Let it no more."""
         call.allow()
         project_id = call.body["removeTenantAccess"]["tenant"]

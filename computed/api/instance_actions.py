@@ -6,7 +6,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from computed.access import about, allowed, row_of, visible
+from computed.access import get_authorized_server, get_visible_server, policy_target, visible
 from computed.api import listing
 from computed.api.paths import both
 from computed.api.schemas import one
@@ -15,10 +15,10 @@ from computed.db import consoles, migration_records, servers
 from computed.fault import absent
 from computed.service import Service
 from computed.times import precise
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.route import Route
-from core.api.schema import Shape, choice
+from core.api.schema import ObjectSchema, choice
 from core.cooperative_yield import in_turns
 from core.errors import RingstackError
 from core.sql import rows
@@ -30,7 +30,7 @@ ACTIONS = servers.ACTIONS
 SHOWN_AT_ONCE = 200  # records, before others have their turn
 CONSOLE = one(
     "remote_console",
-    Shape(
+    ObjectSchema(
         {
             "protocol": choice("vnc", "spice", "rdp", "serial", "mks"),
             "type": choice(
@@ -60,18 +60,18 @@ class InstanceActions:
             ]
         )
 
-    async def _server(self, db: Connection, call: Call) -> Row:
+    async def _server(self, db: Connection, call: ApiRequest) -> Row:
         """The server, from 2.21 on also one that was deleted."""
         if call.microversion < (2, 21):
-            return await allowed(db, call)
+            return await get_authorized_server(db, call)
         call.absence_is_open = True
         row = await rows.by_id(db, servers.TABLE, call.variables["server_id"])
         if row is None or not visible(call, row):
             raise absent("Instance", call.variables["server_id"])
-        call.allow(of=about(row))
+        call.allow(of=policy_target(row))
         return row
 
-    def _shown(self, call: Call, row: Row) -> dict[str, Any]:
+    def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         body = {
             "action": row["action"],
             "instance_uuid": row["server_id"],
@@ -85,7 +85,7 @@ class InstanceActions:
             body["updated_at"] = precise(row["updated_us"])
         return body
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All, the newest first."""
         paged = call.microversion >= (2, 58)
         async with self._database.read() as db:
@@ -93,13 +93,13 @@ class InstanceActions:
             where = [ACTIONS.c.server_id == row["id"]]
             where += listing.changed(ACTIONS.c.updated_us, dict(call.query.fields)) if paged else []
             statement = sa.select(ACTIONS).where(*where).order_by(ACTIONS.c.start_us.desc())
-            held = await rows.rows(db, statement)
+            held = await rows.fetch_all(db, statement)
         found = listing.cut(call, held, "request_id") if paged else listing.Page(held, more=False)
         shown = [self._shown(call, one) async for one in in_turns(found.rows, SHOWN_AT_ONCE)]
         body: dict[str, Any] = {"instanceActions": shown}
         return body | (listing.next_link(call, "links", found, "request_id") if paged else {})
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One with its events."""
         async with self._database.read() as db:
             row = await self._server(db, call)
@@ -107,20 +107,20 @@ class InstanceActions:
                 ACTIONS.c.server_id == row["id"],
                 ACTIONS.c.request_id == call.variables["request_id"],
             )
-            found = await rows.first(db, sa.select(ACTIONS).where(*same))
+            found = await rows.fetch_one(db, sa.select(ACTIONS).where(*same))
         if found is None:
             raise Fault(
                 404,
                 f"Action for request_id {call.variables['request_id'][:80]} on instance {row['id']} not found",
             )
         body = self._shown(call, found)
-        if call.may(f"{API}os-instance-actions:events", of=about(row)) and (
+        if call.may(f"{API}os-instance-actions:events", of=policy_target(row)) and (
             call.microversion >= (2, 51) or call.may("context_is_admin")
         ):
             body["events"] = [self._event(call, row, one) for one in found["events"]]
         return {"instanceAction": body}
 
-    def _event(self, call: Call, row: Row, event: Row) -> dict[str, Any]:
+    def _event(self, call: ApiRequest, row: Row, event: Row) -> dict[str, Any]:
         body = {
             "event": event["event"],
             "start_time": precise(event["start_us"]),
@@ -163,13 +163,13 @@ class Migrations:
                     f"{rule}:force_complete",
                     self.none,
                     202,
-                    Shape({}),
+                    ObjectSchema({}),
                     since=(2, 22),
                 ),
             ]
         )
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All, the newest first."""
         call.allow()
         table, version = migration_records.TABLE, call.microversion
@@ -194,13 +194,13 @@ class Migrations:
             where.append((table.c.source == host) | (table.c.target == host))
         async with self._database.read() as db:
             statement = sa.select(table).where(*where).order_by(table.c.number.desc())
-            held = await rows.rows(db, statement)
+            held = await rows.fetch_all(db, statement)
         paged = version >= (2, 59)
         found = listing.cut(call, held) if paged else listing.Page(held, more=False)
         body: dict[str, Any] = {"migrations": [self._shown(call, one) for one in found.rows]}
         return body | (listing.next_link(call, "migrations_links", found) if paged else {})
 
-    def _shown(self, call: Call, row: Row) -> dict[str, Any]:
+    def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         version = call.microversion
         body = {
             "created_at": precise(row["created_us"]),
@@ -224,21 +224,21 @@ class Migrations:
             body |= {"user_id": row["user_id"], "project_id": row["project_id"]}
         return body
 
-    async def of_server(self, call: Call) -> dict[str, Any]:
+    async def of_server(self, call: ApiRequest) -> dict[str, Any]:
         """Live migrations of a server: none."""
         async with self._database.read() as db:
-            await row_of(db, call)
+            await get_visible_server(db, call)
         call.allow()
         return {"migrations": []}
 
-    async def show(self, call: Call) -> None:
+    async def show(self, call: ApiRequest) -> None:
         """None."""
         await self.none(call)
 
-    async def none(self, call: Call) -> None:
+    async def none(self, call: ApiRequest) -> None:
         """There is no live migration to look at, hurry or stop."""
         async with self._database.read() as db:
-            row = await row_of(db, call)
+            row = await get_visible_server(db, call)
         call.allow()
         raise Fault(
             404,
@@ -269,13 +269,13 @@ class Consoles:
             ]
         )
 
-    async def open(self, call: Call) -> dict[str, Any]:
+    async def open(self, call: ApiRequest) -> dict[str, Any]:
         """A URL that opens one."""
         given = call.part("remote_console")
         url = await consoles.open_console(self._service, call, given["protocol"], given["type"])
         return {"remote_console": {**given, "url": url}}
 
-    async def token(self, call: Call) -> dict[str, Any]:
+    async def token(self, call: ApiRequest) -> dict[str, Any]:
         """What a token opens."""
         call.allow()
         row = await consoles.entry_of(self._service, call.variables["token"])
@@ -336,10 +336,10 @@ class Facts:
             ]
         )
 
-    async def diagnostics(self, call: Call) -> dict[str, Any]:
+    async def diagnostics(self, call: ApiRequest) -> dict[str, Any]:
         """Counters, in the form of 2.48 or as a flat list of before."""
         async with self._database.read() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             servers.check(row, "get_diagnostics")
         servers.check_placed(row)
         try:
@@ -354,8 +354,8 @@ class Facts:
             flat[f"cpu{at}_time"] = one_of.get("time")
         return flat
 
-    async def topology(self, call: Call) -> dict[str, Any]:
+    async def topology(self, call: ApiRequest) -> dict[str, Any]:
         """Machines here have no topology of their own."""
         async with self._database.read() as db:
-            await allowed(db, call)
+            await get_authorized_server(db, call)
         return {"nodes": [], "pagesize_kb": None}

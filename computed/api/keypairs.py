@@ -17,10 +17,10 @@ from computed.guest import keypairs
 from computed.service import Service
 from computed.tables import flavor as tables
 from computed.times import precise
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.route import Route
-from core.api.schema import Shape, choice, text
+from core.api.schema import ObjectSchema, choice, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -30,7 +30,7 @@ SSH = "ssh"
 RULE = "os_compute_api:os-keypairs"
 CREATE = one(
     "keypair",
-    Shape(
+    ObjectSchema(
         {
             "name": name_shape,
             "public_key": text(),
@@ -45,7 +45,7 @@ OLD_NAME = text(1, 255, pattern=r"[a-zA-Z0-9 _-]*")
 NEW_NAME = text(1, 255, pattern=r"[a-zA-Z0-9 _@.-]*")
 
 
-def brief(call: Call, row: Row) -> dict[str, Any]:
+def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A key pair without times."""
     body: dict[str, Any] = {
         "name": row["name"],
@@ -76,27 +76,27 @@ class Keypairs:
             ]
         )
 
-    def _user(self, call: Call, given: str | None) -> str:
+    def _user(self, call: ApiRequest, given: str | None) -> str:
         """Whose key pairs: an administrator may name a user (2.10)."""
         user_id = given if given and call.microversion >= (2, 10) else call.identity.user_id
         call.allow(of={"user_id": user_id, "project_id": call.identity.project_id})
         return user_id
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         user_id = self._user(call, call.query.get("user_id"))
         found = call.variables["keypair_name"]
         same = (TABLE.c.user_id == user_id, TABLE.c.name == found)
-        row = await rows.first(db, sa.select(TABLE).where(*same))
+        row = await rows.fetch_one(db, sa.select(TABLE).where(*same))
         if row is None:
             raise Fault(404, f"Keypair {found[:80]} not found for user {user_id}")
         return row
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All of a user."""
         user_id = self._user(call, call.query.get("user_id"))
         statement = sa.select(TABLE).where(TABLE.c.user_id == user_id).order_by(TABLE.c.name)
         async with self._database.read() as db:
-            held = await rows.rows(db, statement)
+            held = await rows.fetch_all(db, statement)
         found = listing.Page(held, more=False)
         if call.microversion >= (2, 35):
             found = listing.cut(call, held, "name")
@@ -106,7 +106,7 @@ class Keypairs:
             body |= listing.next_link(call, "keypairs_links", found, "name")
         return body
 
-    async def create(self, call: Call) -> Answer:
+    async def create(self, call: ApiRequest) -> ApiResponse:
         """Take a public key, or make a pair."""
         given = call.part("keypair")
         user_id = self._user(call, given.get("user_id"))
@@ -139,7 +139,7 @@ class Keypairs:
         body = {**brief(call, row), "user_id": user_id}
         if private:
             body["private_key"] = private
-        return Answer({"keypair": body}, 201 if call.microversion >= (2, 2) else 200)
+        return ApiResponse({"keypair": body}, 201 if call.microversion >= (2, 2) else 200)
 
     def _maker(self, kind: str, user_id: str) -> Callable[[], keypairs.Pair]:
         if kind == SSH:
@@ -147,7 +147,7 @@ class Keypairs:
         now = datetime.fromtimestamp(self._service.now_us() // 1_000_000, UTC)
         return lambda: keypairs.generate_certificate(user_id, now)
 
-    def _check(self, call: Call, given: Row) -> None:
+    def _check(self, call: ApiRequest, given: Row) -> None:
         version = call.microversion
         if "type" in given and version < (2, 2):
             raise bad_request("Additional properties are not allowed ('type' was unexpected)")
@@ -159,7 +159,7 @@ class Keypairs:
         if version >= (2, 92) and "public_key" not in given:
             raise bad_request("'public_key' is a required property")
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show one."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -174,9 +174,9 @@ class Keypairs:
         }
         return {"keypair": body}
 
-    async def delete(self, call: Call) -> Answer:
+    async def delete(self, call: ApiRequest) -> ApiResponse:
         """Remove one; servers keep the public key."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await rows.delete(db, TABLE, TABLE.c.id == row["id"])
-        return Answer(None, 204 if call.microversion >= (2, 2) else 202)
+        return ApiResponse(None, 204 if call.microversion >= (2, 2) else 202)

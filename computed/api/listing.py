@@ -14,7 +14,7 @@ from computed.api.regex_filter import Pattern
 from computed.api.schemas import FALSE, TRUE
 from computed.db import servers
 from computed.times import end_of, parsed
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.cooperative_yield import in_turns
 from core.sql import rows
@@ -102,7 +102,7 @@ class Page(NamedTuple):
     more: bool
 
 
-def whole(call: Call, name: str) -> int | None:
+def whole(call: ApiRequest, name: str) -> int | None:
     """A number in a query. Raises Fault 400."""
     raw = call.query.get(name)
     if raw is None:
@@ -112,13 +112,13 @@ def whole(call: Call, name: str) -> int | None:
     return int(raw)
 
 
-def limit_of(call: Call) -> int:
+def limit_of(call: ApiRequest) -> int:
     """How many a page may hold."""
     limit = whole(call, "limit")
     return LIMIT_MAX if limit is None else min(limit, LIMIT_MAX)
 
 
-def cut(call: Call, found: Sequence[Row], key: str = "id") -> Page:
+def cut(call: ApiRequest, found: Sequence[Row], key: str = "id") -> Page:
     """The page of rows that are all read. Raises Fault 400 for a marker that is not among them."""
     marker, start = call.query.get("marker"), 0
     if marker is not None:
@@ -131,7 +131,7 @@ def cut(call: Call, found: Sequence[Row], key: str = "id") -> Page:
     return Page(chosen, len(chosen) == limit and limit > 0)
 
 
-def next_link(call: Call, name: str, found: Page, key: str = "id") -> dict[str, Any]:
+def next_link(call: ApiRequest, name: str, found: Page, key: str = "id") -> dict[str, Any]:
     """The link to the next page, when this one is full: as many as were asked for, or as a page may hold."""
     if not found.more or not found.rows:
         return {}
@@ -151,7 +151,7 @@ def truth(value: str, what: str) -> bool:
     raise bad_request(f"Invalid input for query parameters {what}. Value: {value[:80]}.")
 
 
-def fields_of(call: Call) -> dict[str, list[str]]:
+def fields_of(call: ApiRequest) -> dict[str, list[str]]:
     """The filters that this caller may use; administrators may use all, and what others may not is not there."""
     allowed_ones = EVERYONES | {"all_tenants", "deleted"}
     version = call.microversion
@@ -173,7 +173,7 @@ def fields_of(call: Call) -> dict[str, list[str]]:
     return found
 
 
-def conditions(call: Call, fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
+def conditions(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
     """What SQL can decide. Raises Fault 400."""
     found: list[sa.ColumnElement[bool]] = []
     for name, column in EXACT.items():
@@ -195,7 +195,7 @@ def conditions(call: Call, fields: dict[str, list[str]]) -> list[sa.ColumnElemen
     return found + statuses(call, fields) + times(fields)
 
 
-def statuses(call: Call, fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
+def statuses(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
     """The filter `status`. Raises Fault 400 (from 2.38 on) for what is none."""
     if "status" not in fields:
         return []
@@ -241,7 +241,7 @@ def changed(column: sa.Column[Any], fields: Mapping[str, str]) -> list[sa.Column
     return found
 
 
-def living(call: Call, fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
+def living(call: ApiRequest, fields: dict[str, list[str]]) -> list[sa.ColumnElement[bool]]:
     """Deleted servers are shown to who asks for changes, and to administrators who ask for them. Raises Fault 403."""
     status = {value.upper() for value in fields.get("status", ())}
     if "DELETED" in status:
@@ -281,7 +281,7 @@ TAGS: dict[str, Callable[[set[str], set[str]], bool]] = {
 }
 
 
-def order_of(call: Call) -> list[sa.ColumnElement[Any]]:
+def order_of(call: ApiRequest) -> list[sa.ColumnElement[Any]]:
     """The order asked for; newest first by default. Raises Fault 400, 403."""
     keys = [value for name, value in call.query.fields if name == "sort_key"]
     directions = [value for name, value in call.query.fields if name == "sort_dir"] or ["desc"]
@@ -331,7 +331,10 @@ BRIEF = [TABLE.c.id, TABLE.c.name]
 
 
 async def page_of_servers(
-    database: Database, call: Call, shown: Sequence[sa.Column[Any]], *where: sa.ColumnElement[bool]
+    database: Database,
+    call: ApiRequest,
+    shown: Sequence[sa.Column[Any]],
+    *where: sa.ColumnElement[bool],
 ) -> Page:
     """The page of servers that a query asks for, with the columns that are `shown`.
 
@@ -350,11 +353,11 @@ async def page_of_servers(
     simple = not tests and not by_address and marker is None
     nics: list[Row] = []
     async with database.read() as db:
-        held = await rows.rows(db, statement.limit(limit) if simple else statement)
+        held = await rows.fetch_all(db, statement.limit(limit) if simple else statement)
         if by_address:
             among = servers.NICS.c.server_id.in_(sa.select(TABLE.c.id).where(*wanted))
             columns_of_nics = (servers.NICS.c.server_id, servers.NICS.c.addresses)
-            nics = await rows.rows(db, sa.select(*columns_of_nics).where(among))
+            nics = await rows.fetch_all(db, sa.select(*columns_of_nics).where(among))
     within = await addressed(nics, fields) if by_address else set()
     ids = [
         str(row["id"])
@@ -367,6 +370,6 @@ async def page_of_servers(
         ids = ids[ids.index(marker) + 1 :]
     chosen = ids[:limit]
     async with database.read() as db:
-        found = await rows.rows(db, sa.select(*shown).where(TABLE.c.id.in_(chosen)))
+        found = await rows.fetch_all(db, sa.select(*shown).where(TABLE.c.id.in_(chosen)))
     by_id = {row["id"]: row for row in found}
     return Page([by_id[name] for name in chosen if name in by_id], 0 < limit == len(chosen))

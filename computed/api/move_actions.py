@@ -5,38 +5,40 @@ from __future__ import annotations
 from typing import Any
 
 from computed import states
-from computed.access import allowed
+from computed.access import get_authorized_server
 from computed.api.schemas import empty, flag
 from computed.api.server_schemas import DISK_CONFIG
 from computed.create import request as create_request
 from computed.db import claims, flavors, hosts, migration_records, quotas, servers
-from computed.db.servers import Doing
+from computed.db.servers import ActionStart
 from computed.fault import not_built
 from computed.scheduler import select_host
 from computed.service import Service
 from core.api.action import Action
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, conflict
-from core.api.schema import Shape, anything, nullable, text
+from core.api.schema import ObjectSchema, any_value, nullable, text
 from core.sql.database import Connection
 from core.sql.rows import Row
 
 API = "os_compute_api:"
 MOVE_S = 900
-RESIZE = Shape({"flavorRef": anything, "OS-DCF:diskConfig": DISK_CONFIG}, ["flavorRef"], more=False)
-MIGRATE_TO = nullable(Shape({"host": nullable(text(1, 255))}, more=False))
-EVACUATE = Shape(
+RESIZE = ObjectSchema(
+    {"flavorRef": any_value, "OS-DCF:diskConfig": DISK_CONFIG}, ["flavorRef"], more=False
+)
+MIGRATE_TO = nullable(ObjectSchema({"host": nullable(text(1, 255))}, more=False))
+EVACUATE = ObjectSchema(
     {"host": text(1, 255), "adminPass": text(0, 255), "onSharedStorage": flag, "force": flag},
     more=False,
 )
 UNSHELVE = nullable(
-    Shape({"availability_zone": nullable(text(1, 255)), "host": text(1, 255)}, more=False)
+    ObjectSchema({"availability_zone": nullable(text(1, 255)), "host": text(1, 255)}, more=False)
 )
-LIVE = Shape(
+LIVE = ObjectSchema(
     {
         "host": nullable(text(1, 255)),
-        "block_migration": anything,
-        "disk_over_commit": anything,
+        "block_migration": any_value,
+        "disk_over_commit": any_value,
         "force": flag,
     },
     ["host"],
@@ -56,7 +58,7 @@ class Moves:
             Action("resize", f"{API}servers:resize", self.resize, 202, RESIZE),
             Action("confirmResize", f"{API}servers:confirm_resize", self.confirm, 204, empty),
             Action("revertResize", f"{API}servers:revert_resize", self.revert, 202, empty),
-            Action("migrate", f"{API}os-migrate-server:migrate", self.migrate, 202, anything),
+            Action("migrate", f"{API}os-migrate-server:migrate", self.migrate, 202, any_value),
             Action("evacuate", f"{API}os-evacuate", self.evacuate, 200, EVACUATE),
             Action("shelve", f"{API}os-shelve:shelve", self.shelve, 202, empty),
             Action("shelveOffload", f"{API}os-shelve:shelve_offload", self.offload, 202, empty),
@@ -64,13 +66,13 @@ class Moves:
             Action("os-migrateLive", f"{API}os-migrate-server:migrate_live", self.live, 202, LIVE),
         ]
 
-    async def _row(self, db: Connection, call: Call, action: str) -> Row:
-        row = await allowed(db, call)
+    async def _row(self, db: Connection, call: ApiRequest, action: str) -> Row:
+        row = await get_authorized_server(db, call)
         servers.check_unlocked(call, row)
         servers.check(row, action)
         return row
 
-    async def resize(self, call: Call) -> None:
+    async def resize(self, call: ApiRequest) -> None:
         """Another flavor."""
         given = call.body["resize"]
         async with self._database.read() as db:
@@ -101,7 +103,7 @@ class Moves:
             await self._begin(db, call, row, flavor=new, kind="resize")
         self._service.wake()
 
-    async def migrate(self, call: Call) -> None:
+    async def migrate(self, call: ApiRequest) -> None:
         """The same size on another host."""
         host = ""
         if call.microversion >= (2, 56):  # what earlier ones are given is not looked at
@@ -111,7 +113,7 @@ class Moves:
         async with self._database.write() as db:
             row = await self._row(db, call, "migrate")
             servers.check_placed(row)
-            if host and await hosts.named(db, host) is None:
+            if host and await hosts.get_by_name(db, host) is None:
                 raise bad_request(f"Compute host {host[:80]} could not be found.")
             if host == row["host"]:
                 raise bad_request("The server is on that host.")
@@ -119,7 +121,7 @@ class Moves:
         self._service.wake()
 
     async def _begin(
-        self, db: Connection, call: Call, row: Row, *, flavor: Row, kind: str, host: str = ""
+        self, db: Connection, call: ApiRequest, row: Row, *, flavor: Row, kind: str, host: str = ""
     ) -> None:
         """Claim a place for what the server will be, and keep the one that it has. Raises Fault 400."""
         migration_id = self._service.new_id()
@@ -128,8 +130,10 @@ class Moves:
             db, self._service, row["id"], migration_id, owner={**owner, "kind": "MIGRATION"}
         )
         excluded = frozenset({row["host"]}) if kind == "migration" else frozenset()
-        ask = await select_host.ask_of(db, {**row, "flavor": flavor}, host=host, excluded=excluded)
-        verdict = await select_host.place(db, self._service, row, ask)
+        ask = await select_host.build_request_spec(
+            db, {**row, "flavor": flavor}, host=host, excluded=excluded
+        )
+        verdict = await select_host.select_and_claim(db, self._service, row, ask)
         if verdict.host is None:
             raise bad_request(verdict.summary())
         target = verdict.host.name
@@ -140,7 +144,7 @@ class Moves:
             "new_flavor_id": flavor["id"],
         }
         await migration_records.add(db, self._service, call, row, migration_id, columns)
-        doing = Doing(
+        doing = ActionStart(
             "resize" if kind == "resize" else "migrate", "server.resize", "resize_prep", MOVE_S
         )
         await servers.begin(
@@ -162,12 +166,12 @@ class Moves:
             raise bad_request("Instance has not been resized.")
         return found
 
-    async def confirm(self, call: Call) -> None:
+    async def confirm(self, call: ApiRequest) -> None:
         """It stays; the claim on the place before is given back."""
         async with self._database.write() as db:
             row = await self._row(db, call, "confirmResize")
             move = await self._open(db, row)
-            action_id = await servers.note(
+            action_id = await servers.record_action_start(
                 db, self._service, call, row["id"], "confirmResize", event="compute_confirm_resize"
             )
             await claims.release(db, self._service, move["id"])
@@ -175,16 +179,16 @@ class Moves:
             end = states.ACTIVE if row["power"] == "running" else states.STOPPED
             columns = {"vm_state": end, "old_flavor": None, "old_host": None}
             await servers.change(db, self._service, row["id"], **columns)
-            await servers.conclude(db, self._service, action_id, host=row["host"])
+            await servers.record_action_finish(db, self._service, action_id, host=row["host"])
         self._service.wake()
 
-    async def revert(self, call: Call) -> None:
+    async def revert(self, call: ApiRequest) -> None:
         """Back to what it was."""
         async with self._database.write() as db:
             row = await self._row(db, call, "revertResize")
             move = await self._open(db, row)
             await migration_records.change(db, self._service, move["id"], "reverting")
-            doing = Doing("revertResize", "server.revert", "resize_reverting", MOVE_S)
+            doing = ActionStart("revertResize", "server.revert", "resize_reverting", MOVE_S)
             await servers.begin(
                 db,
                 self._service,
@@ -197,7 +201,7 @@ class Moves:
             )
         self._service.wake()
 
-    async def evacuate(self, call: Call) -> Answer:
+    async def evacuate(self, call: ApiRequest) -> ApiResponse:
         """Away from a host that is down. Raises Fault 400 while it is up."""
         given = call.body["evacuate"]
         version = call.microversion
@@ -213,22 +217,24 @@ class Moves:
             await self._evacuate(db, call, row, given.get("host") or "")
         self._service.wake()
         if version < (2, 14):
-            return Answer(
+            return ApiResponse(
                 {"adminPass": given.get("adminPass") or create_request.password(self._service)}
             )
-        return Answer(None, 200)
+        return ApiResponse(None, 200)
 
-    async def _evacuate(self, db: Connection, call: Call, row: Row, host: str) -> None:
-        old = await hosts.named(db, row["host"])
+    async def _evacuate(self, db: Connection, call: ApiRequest, row: Row, host: str) -> None:
+        old = await hosts.get_by_name(db, row["host"])
         if old is not None and hosts.alive(self._service, old):
             raise bad_request(f"Compute service of {row['host']} is still in use.")
-        if host and await hosts.named(db, host) is None:
+        if host and await hosts.get_by_name(db, host) is None:
             raise bad_request(f"Compute host {host[:80]} not found.")
         if host == row["host"]:
             raise bad_request("The target host can't be the same one.")
-        ask = await select_host.ask_of(db, row, host=host, excluded=frozenset({row["host"]}))
+        ask = await select_host.build_request_spec(
+            db, row, host=host, excluded=frozenset({row["host"]})
+        )
         await claims.release(db, self._service, row["id"])
-        verdict = await select_host.place(db, self._service, row, ask)
+        verdict = await select_host.select_and_claim(db, self._service, row, ask)
         if verdict.host is None:
             raise bad_request(verdict.summary())
         migration_id = self._service.new_id()
@@ -240,7 +246,7 @@ class Moves:
             "status": "accepted",
         }
         await migration_records.add(db, self._service, call, row, migration_id, columns)
-        doing = Doing("evacuate", "server.evacuate", "rebuilding", MOVE_S)
+        doing = ActionStart("evacuate", "server.evacuate", "rebuilding", MOVE_S)
         moved = {
             "host": verdict.host.name,
             "availability_zone": verdict.host.zone,
@@ -261,7 +267,7 @@ class Moves:
             power_on=power_on,
         )
 
-    async def shelve(self, call: Call) -> None:
+    async def shelve(self, call: ApiRequest) -> None:
         """Away from its host, with an image of its disk."""
         async with self._database.write() as db:
             row = await self._row(db, call, "shelve")
@@ -271,19 +277,19 @@ class Moves:
                 name = f"{row['name']}-shelved"
                 image_id = await create_request.queued_image(db, self._service, call, row, name, {})
             hints = {**row["hints"], "shelved_image": image_id}
-            doing = Doing("shelve", "server.shelve", "shelving", MOVE_S)
+            doing = ActionStart("shelve", "server.shelve", "shelving", MOVE_S)
             await servers.begin(
                 db, self._service, call, row, doing, {"hints": hints}, image_id=image_id
             )
         self._service.wake()
 
-    async def offload(self, call: Call) -> None:
+    async def offload(self, call: ApiRequest) -> None:
         """Shelving leaves the host at once, so there is nothing to offload."""
         async with self._database.read() as db:
             await self._row(db, call, "shelveOffload")
         raise conflict("The server is not on a host any more.")
 
-    async def unshelve(self, call: Call) -> None:
+    async def unshelve(self, call: ApiRequest) -> None:
         """On a host again."""
         given: dict[str, Any] = call.body["unshelve"] or {}
         version = call.microversion
@@ -296,7 +302,7 @@ class Moves:
                 raise bad_request("Additional properties are not allowed ('host' was unexpected)")
             call.allow(f"{API}os-shelve:unshelve_to_host")
         async with self._database.write() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
             # on no host it can be nothing else, whatever state somebody has set by hand
             away = servers.is_built(row) and not row["host"]
@@ -308,8 +314,8 @@ class Moves:
                         f"The requested availability zone is not available: {zone[:80]}"
                     )
                 row = {**row, "pinned_zone": zone}
-            ask = await select_host.ask_of(db, row, host=given.get("host", ""))
-            verdict = await select_host.place(db, self._service, row, ask)
+            ask = await select_host.build_request_spec(db, row, host=given.get("host", ""))
+            verdict = await select_host.select_and_claim(db, self._service, row, ask)
             if verdict.host is None:
                 raise conflict(verdict.summary())
             columns = {
@@ -319,17 +325,17 @@ class Moves:
                 "seen_power": "absent",
                 "seen": {"disks": [], "interfaces": []},
             }
-            doing = Doing("unshelve", "server.unshelve", "unshelving", MOVE_S)
+            doing = ActionStart("unshelve", "server.unshelve", "unshelving", MOVE_S)
             image_id = row["hints"].get("shelved_image", "")
             await servers.begin(db, self._service, call, row, doing, columns, image_id=image_id)
         self._service.wake()
 
-    async def live(self, call: Call) -> None:
+    async def live(self, call: ApiRequest) -> None:
         """Not built."""
         async with self._database.read() as db:
             row = await self._row(db, call, "os-migrateLive")
             host = call.body["os-migrateLive"].get("host")
-            if host and await hosts.named(db, host) is None:
+            if host and await hosts.get_by_name(db, host) is None:
                 raise bad_request(f"Compute host {str(host)[:80]} could not be found.")
         servers.check_placed(row)
         raise not_built("Live migration")

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from functools import wraps
 from typing import Any
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.microversion import Version
 from core.api.route import Handler, Route
@@ -28,7 +28,7 @@ def within_project(handler: Handler, until: Version | None) -> Handler:
     """Refuse a path that names another project than the token's, and a version that has the operation no more."""
 
     @wraps(handler)
-    async def checked(call: Call) -> Any:
+    async def checked(call: ApiRequest) -> Any:
         own = call.identity.project_id
         named = call.variables.pop("url_project", own)
         if named != own and named.replace("-", "") != own:
@@ -42,7 +42,7 @@ def within_project(handler: Handler, until: Version | None) -> Handler:
     return checked
 
 
-def links(call: Call, *segments: str) -> list[dict[str, str]]:
+def links(call: ApiRequest, *segments: str) -> list[dict[str, str]]:
     """The links of one thing: with the version, and without as a bookmark."""
     return [
         {"rel": "self", "href": call.url(ROOT[1:], *segments)},
@@ -50,6 +50,6 @@ def links(call: Call, *segments: str) -> list[dict[str, str]]:
     ]
 
 
-def bookmark(call: Call, *segments: str) -> list[dict[str, str]]:
+def bookmark(call: ApiRequest, *segments: str) -> list[dict[str, str]]:
     """The bookmark alone."""
     return [{"rel": "bookmark", "href": call.url(*segments)}]

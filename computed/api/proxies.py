@@ -9,19 +9,19 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from computed.access import allowed, own_project
+from computed.access import caller_project, get_authorized_server
 from computed.api import listing
 from computed.api.paths import both, links
 from computed.api.schemas import metadata, one
 from computed.db import servers
-from computed.fault import said
+from computed.fault import error_message
 from computed.jobs.devices import ports_of
 from computed.service import Service
 from core.api.body import decoded
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Shape, nullable, plain_object, text
+from core.api.schema import ObjectSchema, any_object, nullable, text
 from core.sql.rows import Row
 
 API = "os_compute_api:"
@@ -40,10 +40,10 @@ OPEN_STATUSES = {"ACTIVE": "active", "SAVING": "saving", "DELETED": "deleted"}
 PATCH = "application/openstack-images-v2.1-json-patch"
 
 
-class Asking:
+class ProxyClient:
     """One caller's requests to the services behind."""
 
-    def __init__(self, service: Service, call: Call) -> None:
+    def __init__(self, service: Service, call: ApiRequest) -> None:
         self._apps, self._call = service.apps, call
 
     async def network(self, method: str, path: str, body: Any = None, *, what: str = "") -> Any:
@@ -61,10 +61,10 @@ def _checked(status: int, found: Any, what: str) -> Any:
     if status < 300:
         return found
     if status == 404:
-        raise Fault(404, f"{what} could not be found." if what else said(found))
+        raise Fault(404, f"{what} could not be found." if what else error_message(found))
     if status == 409:
-        raise Fault(409 if "in use" in said(found).lower() else 400, said(found))
-    raise Fault(status if status in {400, 401, 403, 413, 503} else 500, said(found))
+        raise Fault(409 if "in use" in error_message(found).lower() else 400, error_message(found))
+    raise Fault(status if status in {400, 401, 403, 413, 503} else 500, error_message(found))
 
 
 class ImageProxy:
@@ -101,17 +101,17 @@ class ImageProxy:
             until=(2, 38),
         )
 
-    def _ask(self, call: Call) -> Asking:
-        call.allow(of={"project_id": own_project(call)})
-        return Asking(self._service, call)
+    def _ask(self, call: ApiRequest) -> ProxyClient:
+        call.allow(of={"project_id": caller_project(call)})
+        return ProxyClient(self._service, call)
 
-    async def _image(self, call: Call) -> Row:
+    async def _image(self, call: ApiRequest) -> Row:
         image_id = call.variables["image_id"]
         path = f"/images/{quote(image_id, safe='')}"
         found = await self._ask(call).image("GET", path, what=f"Image {image_id[:80]}")
         return dict(found)
 
-    async def _images(self, call: Call) -> Sequence[Row]:
+    async def _images(self, call: ApiRequest) -> Sequence[Row]:
         fields: list[tuple[str, str]] = []
         for name, value in call.query.fields:
             if name in {"name", "limit", "marker"}:
@@ -130,7 +130,7 @@ class ImageProxy:
         found = await self._ask(call).image("GET", f"/images?{urlencode(fields)}")
         return list(found["images"])
 
-    def _shown(self, call: Call, image: Row) -> dict[str, Any]:
+    def _shown(self, call: ApiRequest, image: Row) -> dict[str, Any]:
         held = {
             name: str(value)
             for name, value in image.items()
@@ -162,7 +162,7 @@ class ImageProxy:
             body["server"] = {"id": server_id, "links": own}
         return body
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Names and links."""
         shown = []
         for image in await self._images(call):
@@ -170,31 +170,31 @@ class ImageProxy:
             shown.append({name: full[name] for name in ("id", "name", "links")})
         return {"images": shown} | self._more(call, shown)
 
-    async def detail(self, call: Call) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """With everything."""
         shown = [self._shown(call, image) for image in await self._images(call)]
         return {"images": shown} | self._more(call, shown)
 
-    def _more(self, call: Call, shown: Any) -> dict[str, Any]:
+    def _more(self, call: ApiRequest, shown: Any) -> dict[str, Any]:
         limit = listing.whole(call, "limit")
         page = listing.Page(shown, bool(limit) and len(shown) == limit)
         return listing.next_link(call, "images_links", page)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         return {"image": self._shown(call, await self._image(call))}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove it."""
         image_id = call.variables["image_id"]
         path = f"/images/{quote(image_id, safe='')}"
         await self._ask(call).image("DELETE", path, what=f"Image {image_id[:80]}")
 
-    async def metadata(self, call: Call) -> dict[str, Any]:
+    async def metadata(self, call: ApiRequest) -> dict[str, Any]:
         """Its properties."""
         return {"metadata": self._shown(call, await self._image(call))["metadata"]}
 
-    async def _patch(self, call: Call, before: dict[str, str], after: dict[str, str]) -> None:
+    async def _patch(self, call: ApiRequest, before: dict[str, str], after: dict[str, str]) -> None:
         changes: list[Row] = []
         for name in sorted(before.keys() | after.keys()):
             where = "/" + name.replace("~", "~0").replace("/", "~1")
@@ -211,20 +211,20 @@ class ImageProxy:
             )
             _checked(status, found, "Image")
 
-    async def add(self, call: Call) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Add to them."""
         before = self._shown(call, await self._image(call))["metadata"]
         after = {**before, **call.part("metadata")}
         await self._patch(call, before, after)
         return {"metadata": after}
 
-    async def replace(self, call: Call) -> dict[str, Any]:
+    async def replace(self, call: ApiRequest) -> dict[str, Any]:
         """Others in their place."""
         before = self._shown(call, await self._image(call))["metadata"]
         await self._patch(call, before, call.part("metadata"))
         return {"metadata": call.part("metadata")}
 
-    async def item(self, call: Call) -> dict[str, Any]:
+    async def item(self, call: ApiRequest) -> dict[str, Any]:
         """One of them."""
         key = call.variables["key"]
         held = self._shown(call, await self._image(call))["metadata"]
@@ -232,7 +232,7 @@ class ImageProxy:
             raise Fault(404, "Metadata item was not found")
         return {"meta": {key: held[key]}}
 
-    async def set_item(self, call: Call) -> dict[str, Any]:
+    async def set_item(self, call: ApiRequest) -> dict[str, Any]:
         """Set one."""
         given, key = call.part("meta"), call.variables["key"]
         if list(given) != [key]:
@@ -241,7 +241,7 @@ class ImageProxy:
         await self._patch(call, before, {**before, **given})
         return {"meta": given}
 
-    async def remove_item(self, call: Call) -> None:
+    async def remove_item(self, call: ApiRequest) -> None:
         """Remove one."""
         key = call.variables["key"]
         before = self._shown(call, await self._image(call))["metadata"]
@@ -258,9 +258,10 @@ KNOWN = frozenset(
     | {"os_hidden", "locations", "direct_url", "stores"}
 )
 GROUP = one(
-    "security_group", Shape({"name": nullable(text(0, 255)), "description": nullable(text(0, 255))})
+    "security_group",
+    ObjectSchema({"name": nullable(text(0, 255)), "description": nullable(text(0, 255))}),
 )
-RULE = Shape({"security_group_rule": plain_object}, ["security_group_rule"])
+RULE = ObjectSchema({"security_group_rule": any_object}, ["security_group_rule"])
 
 
 class NetworkProxy:
@@ -317,15 +318,15 @@ class NetworkProxy:
             ]
         )
 
-    def _ask(self, call: Call) -> Asking:
-        call.allow(of={"project_id": own_project(call), "user_id": call.identity.user_id})
-        return Asking(self._service, call)
+    def _ask(self, call: ApiRequest) -> ProxyClient:
+        call.allow(of={"project_id": caller_project(call), "user_id": call.identity.user_id})
+        return ProxyClient(self._service, call)
 
-    async def _networks(self, call: Call) -> list[Row]:
+    async def _networks(self, call: ApiRequest) -> list[Row]:
         found = await self._ask(call).network("GET", "/networks")
         return list(found["networks"])
 
-    async def networks(self, call: Call) -> dict[str, Any]:
+    async def networks(self, call: ApiRequest) -> dict[str, Any]:
         """Networks."""
         return {
             "networks": [
@@ -333,39 +334,39 @@ class NetworkProxy:
             ]
         }
 
-    async def _one_network(self, call: Call) -> Row:
+    async def _one_network(self, call: ApiRequest) -> Row:
         name = call.variables["network_id"]
         path = f"/networks/{quote(name, safe='')}"
         found = await self._ask(call).network("GET", path, what=f"Network {name[:80]}")
         return dict(found["network"])
 
-    async def network(self, call: Call) -> dict[str, Any]:
+    async def network(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         row = await self._one_network(call)
         return {"network": {"id": row["id"], "label": row["name"]}}
 
-    async def own(self, call: Call) -> dict[str, Any]:
+    async def own(self, call: ApiRequest) -> dict[str, Any]:
         """The same, as another extension shows them."""
         found = await self._networks(call)
         return {
             "networks": [{"id": row["id"], "label": row["name"], "cidr": "None"} for row in found]
         }
 
-    async def own_one(self, call: Call) -> dict[str, Any]:
+    async def own_one(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         row = await self._one_network(call)
         return {"network": {"id": row["id"], "label": row["name"], "cidr": "None"}}
 
-    async def _external(self, ask: Asking) -> list[Row]:
+    async def _external(self, ask: ProxyClient) -> list[Row]:
         found = await ask.network("GET", "/networks?router:external=true")
         return list(found["networks"])
 
-    async def pools(self, call: Call) -> dict[str, Any]:
+    async def pools(self, call: ApiRequest) -> dict[str, Any]:
         """Networks that floating IPs come from."""
         found = await self._external(self._ask(call))
         return {"floating_ip_pools": [{"name": row["name"] or row["id"]} for row in found]}
 
-    async def _floating_shown(self, ask: Asking, row: Row) -> dict[str, Any]:
+    async def _floating_shown(self, ask: ProxyClient, row: Row) -> dict[str, Any]:
         pools = {one_of["id"]: one_of["name"] for one_of in await self._external(ask)}
         server_id = None
         if row.get("port_id"):
@@ -379,22 +380,22 @@ class NetworkProxy:
             "instance_id": server_id,
         }
 
-    async def floating(self, call: Call) -> dict[str, Any]:
+    async def floating(self, call: ApiRequest) -> dict[str, Any]:
         """Floating IPs of the project."""
         ask = self._ask(call)
-        found = await ask.network("GET", f"/floatingips?tenant_id={quote(own_project(call))}")
+        found = await ask.network("GET", f"/floatingips?tenant_id={quote(caller_project(call))}")
         return {
             "floating_ips": [await self._floating_shown(ask, row) for row in found["floatingips"]]
         }
 
-    async def one(self, call: Call) -> dict[str, Any]:
+    async def one(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         ask, name = self._ask(call), call.variables["floating_id"]
         path = f"/floatingips/{quote(name, safe='')}"
         found = await ask.network("GET", path, what=f"Floating IP {name[:80]}")
         return {"floating_ip": await self._floating_shown(ask, found["floatingip"])}
 
-    async def allocate(self, call: Call) -> dict[str, Any]:
+    async def allocate(self, call: ApiRequest) -> dict[str, Any]:
         """A new one."""
         ask = self._ask(call)
         wanted = call.raw and _json(call).get("pool")
@@ -407,13 +408,13 @@ class NetworkProxy:
         found = await ask.network("POST", "/floatingips", body)
         return {"floating_ip": await self._floating_shown(ask, found["floatingip"])}
 
-    async def free(self, call: Call) -> None:
+    async def free(self, call: ApiRequest) -> None:
         """Give one back."""
         name = call.variables["floating_id"]
         path = f"/floatingips/{quote(name, safe='')}"
         await self._ask(call).network("DELETE", path, what=f"Floating IP {name[:80]}")
 
-    async def _group(self, call: Call, row: Row) -> dict[str, Any]:
+    async def _group(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         ids = {one_of.get("remote_group_id") for one_of in row.get("security_group_rules", ())}
         names = await self._names(call, ids)
         return {
@@ -453,39 +454,39 @@ class NetworkProxy:
             else {},
         }
 
-    async def _names(self, call: Call, ids: set[str | None]) -> dict[str, str]:
+    async def _names(self, call: ApiRequest, ids: set[str | None]) -> dict[str, str]:
         """Names of the groups that rules point at, as far as the caller may know them: a rule may name any id."""
         named = sorted(one_of for one_of in ids if one_of)
         async with self._service.database.read() as db:
             return await self._service.networks.group_names(db, call, named)
 
-    async def groups(self, call: Call) -> dict[str, Any]:
+    async def groups(self, call: ApiRequest) -> dict[str, Any]:
         """Security groups of the project."""
         ask = self._ask(call)
         query = (
             ""
             if call.query.get("all_tenants") and call.may("context_is_admin")
-            else f"?tenant_id={quote(own_project(call))}"
+            else f"?tenant_id={quote(caller_project(call))}"
         )
         found = await ask.network("GET", f"/security-groups{query}")
         return {
             "security_groups": [await self._group(call, row) for row in found["security_groups"]]
         }
 
-    def _group_path(self, call: Call) -> tuple[str, str]:
+    def _group_path(self, call: ApiRequest) -> tuple[str, str]:
         name = call.variables["group_id"]
         if len(name.replace("-", "")) != 32:
             raise bad_request("Security group id should be uuid")
         return f"/security-groups/{quote(name, safe='')}", f"Security group {name}"
 
-    async def group(self, call: Call) -> dict[str, Any]:
+    async def group(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         ask = self._ask(call)
         path, what = self._group_path(call)
         found = await ask.network("GET", path, what=what)
         return {"security_group": await self._group(call, found["security_group"])}
 
-    def _named(self, call: Call) -> dict[str, Any]:
+    def _named(self, call: ApiRequest) -> dict[str, Any]:
         given = call.part("security_group")
         for name in ("name", "description"):
             value = given.get(name)
@@ -496,13 +497,13 @@ class NetworkProxy:
             "description": (given.get("description") or "").strip(),
         }
 
-    async def create_group(self, call: Call) -> dict[str, Any]:
+    async def create_group(self, call: ApiRequest) -> dict[str, Any]:
         """A new one."""
         ask = self._ask(call)
         found = await ask.network("POST", "/security-groups", {"security_group": self._named(call)})
         return {"security_group": await self._group(call, found["security_group"])}
 
-    async def change_group(self, call: Call) -> dict[str, Any]:
+    async def change_group(self, call: ApiRequest) -> dict[str, Any]:
         """Another name or description."""
         ask = self._ask(call)
         path, what = self._group_path(call)
@@ -510,7 +511,7 @@ class NetworkProxy:
         found = await ask.network("PUT", path, body, what=what)
         return {"security_group": await self._group(call, found["security_group"])}
 
-    async def delete_group(self, call: Call) -> None:
+    async def delete_group(self, call: ApiRequest) -> None:
         """Remove it."""
         ask = self._ask(call)
         path, what = self._group_path(call)
@@ -519,7 +520,7 @@ class NetworkProxy:
         except Fault as fault:
             raise Fault(400 if fault.status == 409 else fault.status, fault.message) from None
 
-    async def create_rule(self, call: Call) -> dict[str, Any]:
+    async def create_rule(self, call: ApiRequest) -> dict[str, Any]:
         """A new rule."""
         ask, given = self._ask(call), call.part("security_group_rule")
         group_id = str(given.get("parent_group_id") or "")
@@ -553,7 +554,7 @@ class NetworkProxy:
         names = await self._names(call, {made.get("remote_group_id")})
         return {"security_group_rule": self._rule(made, names)}
 
-    async def delete_rule(self, call: Call) -> None:
+    async def delete_rule(self, call: ApiRequest) -> None:
         """Remove one."""
         name = call.variables["rule_id"]
         if len(name.replace("-", "")) != 32:
@@ -561,11 +562,11 @@ class NetworkProxy:
         path = f"/security-group-rules/{quote(name, safe='')}"
         await self._ask(call).network("DELETE", path, what=f"Security group rule {name}")
 
-    async def of_server(self, call: Call) -> dict[str, Any]:
+    async def of_server(self, call: ApiRequest) -> dict[str, Any]:
         """Those on a server's ports."""
         ask = self._ask(call)
         async with self._service.database.read() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             held_ports = await ports_of(db, self._service, await servers.nics_of(db, row["id"]))
         ids = {group for port in held_ports.values() for group in port.group_ids}
         if not ids:
@@ -590,7 +591,7 @@ def _port(given: Row, name: str) -> int | None:
     return number
 
 
-def _json(call: Call) -> Row:
+def _json(call: ApiRequest) -> Row:
 
     try:
         found = decoded(call.raw)

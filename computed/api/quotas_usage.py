@@ -10,21 +10,21 @@ import sqlalchemy as sa
 from computed import states
 from computed.api import listing
 from computed.api.paths import both
-from computed.api.schemas import flag, number, truth
+from computed.api.schemas import as_bool, flag, number
 from computed.db import quotas, servers
 from computed.service import Service
 from computed.times import parsed, precise
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import Shape, plain_object
+from core.api.schema import ObjectSchema, any_object
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 
 API = "os_compute_api:"
-BODY = Shape({"quota_set": plain_object}, ["quota_set"], more=False)
-CLASS_BODY = Shape({"quota_class_set": plain_object}, ["quota_class_set"], more=False)
+BODY = ObjectSchema({"quota_set": any_object}, ["quota_set"], more=False)
+CLASS_BODY = ObjectSchema({"quota_class_set": any_object}, ["quota_class_set"], more=False)
 FILES = ("injected_files", "injected_file_content_bytes", "injected_file_path_bytes")
 DAY_US = 86_400 * 1_000_000
 HOUR_US = 3_600 * 1_000_000
@@ -41,7 +41,7 @@ COUNTED = (
 )
 
 
-def names_of(call: Call) -> list[str]:
+def names_of(call: ApiRequest) -> list[str]:
     """The resources that a version knows."""
     found = list(quotas.DEFAULTS)
     if call.microversion < (2, 36):
@@ -74,21 +74,21 @@ class Quotas:
             ]
         )
 
-    def _target(self, call: Call) -> str:
+    def _target(self, call: ApiRequest) -> str:
         target = call.variables["target_id"]
         if not target or len(target) > 64 or not target.replace("-", "").replace("_", "").isalnum():
             raise bad_request(f"Project ID {target[:80]} is not a valid project.")
         call.allow(of={"project_id": target})
         return target
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Limits of a project or a user in it."""
         target = self._target(call)
         async with self._database.read() as db:
             limits = await quotas.limits_of(db, target, call.query.get("user_id") or "")
         return {"quota_set": {"id": target, **{name: limits[name] for name in names_of(call)}}}
 
-    async def detail(self, call: Call) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """With what is used."""
         target = self._target(call)
         user_id = call.query.get("user_id") or ""
@@ -101,7 +101,7 @@ class Quotas:
         }
         return {"quota_set": {"id": target, **shown}}
 
-    async def defaults(self, call: Call) -> dict[str, Any]:
+    async def defaults(self, call: ApiRequest) -> dict[str, Any]:
         """Limits of a project that has none of its own."""
         target = call.variables["target_id"]
         call.allow(of={"project_id": call.identity.project_id})
@@ -109,7 +109,7 @@ class Quotas:
             limits = await quotas.defaults(db)
         return {"quota_set": {"id": target, **{name: limits[name] for name in names_of(call)}}}
 
-    def _limits(self, call: Call, given: Row) -> dict[str, int]:
+    def _limits(self, call: ApiRequest, given: Row) -> dict[str, int]:
         found = {}
         known = {*names_of(call), "force", "tenant_id", "id"}
         for name, value in given.items():
@@ -123,13 +123,13 @@ class Quotas:
                 found[name] = number(value, name, -1, AMOUNT_MAX)
         return found
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Set limits."""
         target = self._target(call)
         user_id = call.query.get("user_id") or ""
         given = call.part("quota_set")
         wanted = self._limits(call, given)
-        force = truth(given.get("force", False))
+        force = as_bool(given.get("force", False))
         async with self._database.write() as db:
             used = await quotas.used_by(db, target, user_id)
             above = await quotas.limits_of(db, target) if user_id else {}
@@ -152,7 +152,7 @@ class Quotas:
         if not await rows.update_where(db, table, {"hard_limit": limit}, *same):
             await rows.insert(db, table, {**key, "hard_limit": limit})
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Back to the defaults."""
         target = self._target(call)
         table = quotas.TABLE
@@ -162,7 +162,7 @@ class Quotas:
         async with self._database.write() as db:
             await rows.delete(db, table, *same)
 
-    async def show_class(self, call: Call) -> dict[str, Any]:
+    async def show_class(self, call: ApiRequest) -> dict[str, Any]:
         """Limits of a class; `default` is everybody's."""
         call.allow()
         name = call.variables["class_name"]
@@ -170,13 +170,13 @@ class Quotas:
             limits = await quotas.defaults(db, name)
         return {"quota_class_set": {"id": name, **self._of_class(call, limits)}}
 
-    def _of_class(self, call: Call, limits: dict[str, int]) -> dict[str, int]:
+    def _of_class(self, call: ApiRequest, limits: dict[str, int]) -> dict[str, int]:
         known = names_of(call)
         if call.microversion < (2, 50):
             known = [one for one in known if not one.startswith("server_group")]
         return {name: limits[name] for name in known}
 
-    async def update_class(self, call: Call) -> dict[str, Any]:
+    async def update_class(self, call: ApiRequest) -> dict[str, Any]:
         """Set them."""
         call.allow()
         name = call.variables["class_name"]
@@ -199,7 +199,7 @@ class Limits:
         """What is served."""
         return both([Route("GET", "/limits", f"{API}limits", self.show)])
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show them."""
         own = call.identity.project_id
         call.allow(of={"project_id": own})
@@ -260,7 +260,7 @@ class Usage:
             ]
         )
 
-    def _period(self, call: Call) -> tuple[int, int]:
+    def _period(self, call: ApiRequest) -> tuple[int, int]:
         """The time asked for; the last four weeks by default. Raises Fault 400."""
         now_us = self._service.now_us()
         found = []
@@ -284,7 +284,9 @@ class Usage:
             where.append(table.c.project_id == project_id)
         async with self._database.read() as db:
             columns = [table.c[name] for name in COUNTED]
-            return await rows.rows(db, sa.select(*columns).where(*where).order_by(table.c.number))
+            return await rows.fetch_all(
+                db, sa.select(*columns).where(*where).order_by(table.c.number)
+            )
 
     def _one(self, row: Row, start_us: int, end_us: int) -> dict[str, Any]:
         flavor = row["flavor"]
@@ -321,14 +323,14 @@ class Usage:
             "total_vcpus_usage": sum(one["hours"] * one["vcpus"] for one in held),
         }
 
-    def _page(self, call: Call, held: Sequence[Row], key: str) -> tuple[Sequence[Row], Row]:
+    def _page(self, call: ApiRequest, held: Sequence[Row], key: str) -> tuple[Sequence[Row], Row]:
         """The servers of a page, whosever they are, and the link to the next one (2.40)."""
         if call.microversion < (2, 40):
             return held, {}
         found = listing.cut(call, held)
         return found.rows, listing.next_link(call, key, found)
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Of all projects."""
         call.allow()
         period = self._period(call)
@@ -345,7 +347,7 @@ class Usage:
             found.append(body)
         return {"tenant_usages": found} | links
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Of one."""
         target = call.variables["target_id"]
         call.allow(of={"project_id": target})
@@ -358,12 +360,12 @@ class Usage:
             "tenant_usage": {**self._sum(target, usages, period), "server_usages": usages}
         } | links
 
-    async def audit(self, call: Call) -> dict[str, Any]:
+    async def audit(self, call: ApiRequest) -> dict[str, Any]:
         """Nothing is audited: hosts report at once, and their servers are in SQL."""
         call.allow()
         return {"instance_usage_audit_logs": self._log(self._service.now_us())}
 
-    async def audit_before(self, call: Call) -> dict[str, Any]:
+    async def audit_before(self, call: ApiRequest) -> dict[str, Any]:
         """The same, for a time."""
         call.allow()
         us = parsed(call.variables["before"])

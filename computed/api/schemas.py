@@ -12,7 +12,7 @@ import re
 from typing import Any
 
 from core.api.fault import bad_request
-from core.api.schema import Check, Shape, nullable, plain_object, text, wrong
+from core.api.schema import Check, ObjectSchema, any_object, invalid_field, nullable, text
 
 UUID = re.compile(r"[0-9a-fA-F]{8}-?([0-9a-fA-F]{4}-?){3}[0-9a-fA-F]{12}")
 TRUE = frozenset(
@@ -30,17 +30,17 @@ TAG_CHARS = 60
 def uuid(value: Any, where: str) -> None:
     """A UUID, with dashes or without."""
     if not isinstance(value, str) or not UUID.fullmatch(value):
-        raise wrong(where, value, "is not a 'uuid'")
+        raise invalid_field(where, value, "is not a 'uuid'")
 
 
 def flag(value: Any, where: str) -> None:
     """A boolean in one of its spellings."""
     if isinstance(value, (bool, str)) and (value in TRUE or value in FALSE):
         return
-    raise wrong(where, value, "is not a boolean")
+    raise invalid_field(where, value, "is not a boolean")
 
 
-def truth(value: Any) -> bool:
+def as_bool(value: Any) -> bool:
     """What a flag that fits says; missing is no."""
     return value in TRUE
 
@@ -59,9 +59,9 @@ def number(value: Any, where: str, least: int, most: int = INT_MAX) -> int:
     if isinstance(value, str) and re.fullmatch(r"-?[0-9]{1,18}", value):
         value = int(value)
     if isinstance(value, bool) or not isinstance(value, int):
-        raise wrong(where, value, "is not an integer")
+        raise invalid_field(where, value, "is not an integer")
     if not least <= value <= most:
-        raise wrong(where, value, f"is not between {least} and {most}")
+        raise invalid_field(where, value, f"is not between {least} and {most}")
     return value
 
 
@@ -69,26 +69,26 @@ def name(value: Any, where: str) -> None:
     """A name: 1 to 255 characters that can be printed, and not blank."""
     text(1, 255)(value, where)
     if not PRINTABLE.fullmatch(value) or not value.strip():
-        raise wrong(where, value, "does not match what is allowed")
+        raise invalid_field(where, value, "does not match what is allowed")
 
 
 def edged_name(value: Any, where: str) -> None:
     """Such a name without blanks at its ends."""
     name(value, where)
     if value != value.strip():
-        raise wrong(where, value, "has blanks at its ends")
+        raise invalid_field(where, value, "has blanks at its ends")
 
 
 def described(value: Any, where: str) -> None:
     """A description: up to 255 characters that can be printed."""
     text(0, 255)(value, where)
     if not PRINTABLE.fullmatch(value):
-        raise wrong(where, value, "does not match what is allowed")
+        raise invalid_field(where, value, "does not match what is allowed")
 
 
 def metadata(value: Any, where: str) -> None:
     """An object of short texts."""
-    plain_object(value, where)
+    any_object(value, where)
     for key, item in value.items():
         text(1, 255, pattern=KEY)(key, f"{where} key")
         text(0, 255)(item, f"{where}.{key[:80]}")
@@ -96,7 +96,7 @@ def metadata(value: Any, where: str) -> None:
 
 def aggregate_metadata(value: Any, where: str) -> None:
     """The same, where null removes a key."""
-    plain_object(value, where)
+    any_object(value, where)
     for key, item in value.items():
         text(1, 255, pattern=KEY)(key, f"{where} key")
         nullable(text(0, 255))(item, f"{where}.{key[:80]}")
@@ -114,7 +114,7 @@ def address(version: int) -> Check:
         except ValueError:
             fits = False
         if not fits:
-            raise wrong(where, value, f"is not a 'ipv{version}'")
+            raise invalid_field(where, value, f"is not a 'ipv{version}'")
 
     return check
 
@@ -125,7 +125,7 @@ def any_address(value: Any, where: str) -> None:
     try:
         ipaddress.ip_address(value)
     except ValueError:
-        raise wrong(where, value, "is not an IP address") from None
+        raise invalid_field(where, value, "is not an IP address") from None
 
 
 def base64_text(most: int) -> Check:
@@ -136,14 +136,14 @@ def base64_text(most: int) -> Check:
         try:
             base64.b64decode(value, validate=True)
         except (binascii.Error, ValueError):
-            raise wrong(where, value, "is not a 'base64'") from None
+            raise invalid_field(where, value, "is not a 'base64'") from None
 
     return check
 
 
-def one(key: str, inner: Check) -> Shape:
+def one(key: str, inner: Check) -> ObjectSchema:
     """A body with one key."""
-    return Shape({key: inner}, [key], more=False)
+    return ObjectSchema({key: inner}, [key], more=False)
 
 
 def tag(value: Any, where: str) -> None:
@@ -160,4 +160,4 @@ def empty(value: Any, where: str) -> None:
 def null(value: Any, where: str) -> None:
     """Nothing but null."""
     if value is not None:
-        raise wrong(where, value, "is not of type 'null'")
+        raise invalid_field(where, value, "is not of type 'null'")

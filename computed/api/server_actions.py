@@ -6,7 +6,7 @@ from typing import Any
 from urllib.parse import quote
 
 from computed import states
-from computed.access import about, allowed
+from computed.access import get_authorized_server, policy_target
 from computed.api import server_schemas
 from computed.api.move_actions import Moves
 from computed.api.paths import both
@@ -18,18 +18,18 @@ from computed.contract import PAUSED, RUNNING, STOPPED, SUSPENDED
 from computed.create import request as create_request
 from computed.create import transaction
 from computed.db import consoles, quotas, servers
-from computed.db.servers import Doing
-from computed.fault import not_built, said
+from computed.db.servers import ActionStart
+from computed.fault import error_message, not_built
 from computed.guest import drive_secrets, image_properties
 from computed.jobs import images, move, power, quiesce, rescue_rebuild
 from computed.jobs.devices import ports_of, rename_ports
 from computed.service import Service
 from core.api.action import Action, Actions
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict
 from core.api.microversion import Version
 from core.api.route import Route
-from core.api.schema import Check, Shape, choice, nullable, plain_object, text
+from core.api.schema import Check, ObjectSchema, any_object, choice, nullable, text
 from core.errors import Conflict, NotFound, Refused, RingstackError
 from core.sql import rows
 from core.sql.database import Connection
@@ -37,32 +37,32 @@ from core.sql.rows import Row
 
 API = "os_compute_api:"
 IMAGE_S = 3600
-CREATE_IMAGE = Shape({"name": text(1, 255), "metadata": plain_object}, ["name"], more=False)
-BACKUP = Shape(
+CREATE_IMAGE = ObjectSchema({"name": text(1, 255), "metadata": any_object}, ["name"], more=False)
+BACKUP = ObjectSchema(
     {
         "name": name,
         "backup_type": text(),
         "rotation": whole(0),
-        "metadata": plain_object,
+        "metadata": any_object,
     },
     ["name", "backup_type", "rotation"],
     more=False,
 )
-REBOOT = Shape(
+REBOOT = ObjectSchema(
     {"type": choice("HARD", "Hard", "hard", "SOFT", "Soft", "soft")}, ["type"], more=False
 )
-RESCUE = Shape({"adminPass": text(0, 255), "rescue_image_ref": text(0, 512)}, more=False)
-GROUP = Shape({"name": text(1, 255)}, ["name"], more=False)
-STATE = Shape({"state": choice("active", "error")}, ["state"], more=False)
-PASSWORD = Shape({"adminPass": text(0, 255)}, ["adminPass"], more=False)
-LOCK = nullable(Shape({"locked_reason": text(1, 255)}, more=False))
+RESCUE = ObjectSchema({"adminPass": text(0, 255), "rescue_image_ref": text(0, 512)}, more=False)
+GROUP = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
+STATE = ObjectSchema({"state": choice("active", "error")}, ["state"], more=False)
+PASSWORD = ObjectSchema({"adminPass": text(0, 255)}, ["adminPass"], more=False)
+LOCK = nullable(ObjectSchema({"locked_reason": text(1, 255)}, more=False))
 CONSOLE_TYPES: dict[str, str] = {
     "os-getVNCConsole": "vnc",
     "os-getSerialConsole": "serial",
     "os-getSPICEConsole": "spice",
     "os-getRDPConsole": "rdp",
 }
-OUTPUT = nullable(Shape({"length": nullable(whole(-1))}, more=False))
+OUTPUT = nullable(ObjectSchema({"length": nullable(whole(-1))}, more=False))
 # action: rule, verb of the state table, wanted power, order, task is the table's
 POWER: dict[str, tuple[str, str, str, str]] = {
     "os-start": ("servers:start", "start", RUNNING, "start"),
@@ -73,7 +73,9 @@ POWER: dict[str, tuple[str, str, str, str]] = {
     "resume": ("os-suspend-server:resume", "resume", RUNNING, ""),
 }
 STOP_S = 180
-FLOATING = Shape({"address": any_address, "fixed_address": any_address}, ["address"], more=False)
+FLOATING = ObjectSchema(
+    {"address": any_address, "fixed_address": any_address}, ["address"], more=False
+)
 FLOATING_UNTIL = (2, 43)
 
 
@@ -92,7 +94,7 @@ class ServerActions:
             ("unlock", "os-lock-server:unlock", self.unlock, 202, empty),
             ("rescue", "os-rescue", self.rescue, 200, nullable(RESCUE)),
             ("unrescue", "os-unrescue", self.unrescue, 202, empty),
-            ("rebuild", "servers:rebuild", self.rebuild, 202, plain_object),
+            ("rebuild", "servers:rebuild", self.rebuild, 202, any_object),
             ("createImage", "servers:create_image", self.create_image, 202, CREATE_IMAGE),
             ("createBackup", "os-create-backup", self.backup, 202, BACKUP),
             ("forceDelete", "os-deferred-delete:force", self.force_delete, 202, empty),
@@ -119,19 +121,19 @@ class ServerActions:
             Action(key, API + rule, self.power, 202, empty) for key, (rule, *_) in POWER.items()
         ]
         found += [
-            Action(key, f"{API}os-remote-consoles", self.console, 200, plain_object)
+            Action(key, f"{API}os-remote-consoles", self.console, 200, any_object)
             for key in CONSOLE_TYPES
         ]
         found += Moves(self._service).actions()
         return both([Actions("POST", "/servers/{server_id}/action", found).route])
 
-    async def _row(self, db: Connection, call: Call, *, locked: bool = False) -> Row:
-        row = await allowed(db, call)
+    async def _row(self, db: Connection, call: ApiRequest, *, locked: bool = False) -> Row:
+        row = await get_authorized_server(db, call)
         if not locked:
             servers.check_unlocked(call, row)
         return row
 
-    async def power(self, call: Call) -> None:
+    async def power(self, call: ApiRequest) -> None:
         """Start, stop, pause, suspend and back."""
         _, action, goal, order = POWER[next(iter(call.body))]
         async with self._database.write() as db:
@@ -140,13 +142,13 @@ class ServerActions:
         self._service.wake()
 
     async def begin_power(
-        self, db: Connection, call: Call, row: Row, action: str, *, goal: str, order: str
+        self, db: Connection, call: ApiRequest, row: Row, action: str, *, goal: str, order: str
     ) -> None:
         """Wish a power state, in the transaction that says so."""
         servers.check(row, action)
         servers.check_placed(row)
         await power.give_way(db, self._service, row["id"])
-        wish = servers.wish(row, goal, order)
+        wish = servers.power_request_columns(row, goal, order)
         if (
             order and row["rescue"]
         ):  # somebody has set the state by hand: it begins with its own disk again
@@ -154,11 +156,11 @@ class ServerActions:
             disk_id = row["rescue"]["disk_id"]
             await servers.add_job(db, self._service, call, "disk.drop", row["id"], disk_id=disk_id)
         shown = action.removesuffix("_hard")
-        doing = Doing(shown, "server.power", states.ACTIONS[action].task, STOP_S)
+        doing = ActionStart(shown, "server.power", states.ACTIONS[action].task, STOP_S)
         number = wish["order_number"] if order else 0
         await servers.begin(db, self._service, call, row, doing, wish, power=goal, number=number)
 
-    async def reboot(self, call: Call) -> None:
+    async def reboot(self, call: ApiRequest) -> None:
         """By the guest, or by its power."""
         hard = call.body["reboot"]["type"].upper() == "HARD"
         async with self._database.write() as db:
@@ -167,7 +169,7 @@ class ServerActions:
             await self.begin_power(db, call, row, action, goal=RUNNING, order=order)
         self._service.wake()
 
-    async def lock(self, call: Call) -> None:
+    async def lock(self, call: ApiRequest) -> None:
         """Nobody but administrators may change it."""
         given = call.body["lock"]
         if given and call.microversion < (2, 73):
@@ -178,7 +180,7 @@ class ServerActions:
                 row["user_id"] == call.identity.user_id
                 or row["project_id"] == call.identity.project_id
             )
-            await servers.note(db, self._service, call, row["id"], "lock")
+            await servers.record_action_start(db, self._service, call, row["id"], "lock")
             await servers.change(
                 db,
                 self._service,
@@ -188,18 +190,18 @@ class ServerActions:
                 locked_reason=(given or {}).get("locked_reason"),
             )
 
-    async def unlock(self, call: Call) -> None:
+    async def unlock(self, call: ApiRequest) -> None:
         """Its owner may change it again; what an administrator locked, an administrator unlocks."""
         async with self._database.write() as db:
             row = await self._row(db, call, locked=True)
             if row["locked"] and row["locked_by"] == "admin":
                 override = f"{API}os-lock-server:unlock:unlock_override"
-                call.allow(override, of=about(row))
-            await servers.note(db, self._service, call, row["id"], "unlock")
+                call.allow(override, of=policy_target(row))
+            await servers.record_action_start(db, self._service, call, row["id"], "unlock")
             columns = {"locked": False, "locked_by": None, "locked_reason": None}
             await servers.change(db, self._service, row["id"], **columns)
 
-    async def rescue(self, call: Call) -> dict[str, Any]:
+    async def rescue(self, call: ApiRequest) -> dict[str, Any]:
         """Boot from another image."""
         given = call.body["rescue"] or {}
         async with self._database.write() as db:
@@ -209,7 +211,7 @@ class ServerActions:
         self._service.wake()
         return {"adminPass": password}
 
-    async def _rescue(self, db: Connection, call: Call, given: Row) -> Row:
+    async def _rescue(self, db: Connection, call: ApiRequest, given: Row) -> Row:
         row = await self._row(db, call)
         disks = await servers.disks_of(db, row["id"])
         servers.check(row, "rescue")
@@ -234,20 +236,20 @@ class ServerActions:
             "position": len(disks),
         }
         await rows.insert(db, servers.DISKS, disk)
-        doing = Doing("rescue", "server.rescue", "rescuing")
+        doing = ActionStart("rescue", "server.rescue", "rescuing")
         await servers.begin(db, self._service, call, row, doing, disk_id=disk["id"])
         return row
 
-    async def unrescue(self, call: Call) -> None:
+    async def unrescue(self, call: ApiRequest) -> None:
         """Boot from its own disk again."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             servers.check(row, "unrescue")
-            doing = Doing("unrescue", "server.unrescue", "unrescuing")
+            doing = ActionStart("unrescue", "server.unrescue", "unrescuing")
             await servers.begin(db, self._service, call, row, doing)
         self._service.wake()
 
-    async def rebuild(self, call: Call) -> Answer:
+    async def rebuild(self, call: ApiRequest) -> ApiResponse:
         """A fresh disk from an image."""
         given = call.body["rebuild"]
         versions = server_schemas.REBUILD_VERSIONS
@@ -283,7 +285,7 @@ class ServerActions:
                 columns["root_device"] = device
                 asked = {"disk_id": fresh["id"], "before": before}
             work = "server.rebuild" if own else "server.reimage"
-            doing = Doing("rebuild", work, "rebuilding")
+            doing = ActionStart("rebuild", work, "rebuilding")
             await servers.begin(db, self._service, call, row, doing, columns, **asked)
             await rename_ports(db, self._service, row, columns.get("hostname"))
             password = given.get("adminPass") or create_request.password(self._service)
@@ -293,9 +295,9 @@ class ServerActions:
         self._service.wake()
         shown = as_rebuilt(version, row, shown)
         shown["adminPass"] = password
-        return Answer({"server": shown}, headers=(("Location", shown["links"][0]["href"]),))
+        return ApiResponse({"server": shown}, headers=(("Location", shown["links"][0]["href"]),))
 
-    async def _reimaged(self, db: Connection, call: Call, row: Row, image_id: str) -> bool:
+    async def _reimaged(self, db: Connection, call: ApiRequest, row: Row, image_id: str) -> bool:
         """Whether the volume that a server boots from begins again with the image (2.93). Raises Fault 400, 409.
 
         Before that version its volume stays as it is, and only the image that it was made of may be named.
@@ -318,7 +320,7 @@ class ServerActions:
             )
         return False
 
-    async def _rebuilt(self, db: Connection, call: Call, row: Row, given: Row) -> Row:
+    async def _rebuilt(self, db: Connection, call: ApiRequest, row: Row, given: Row) -> Row:
         """Columns that a rebuild changes beside the image."""
         columns: Row = {}
         for key, column in (
@@ -344,7 +346,7 @@ class ServerActions:
         del row
         return columns
 
-    async def create_image(self, call: Call) -> Answer:
+    async def create_image(self, call: ApiRequest) -> ApiResponse:
         """An image of its disk."""
         given = call.body["createImage"]
         metadata = given.get("metadata") or {}
@@ -358,23 +360,23 @@ class ServerActions:
             quiesce.check_possible(row)
             work, asked = "server.image", Row(quiesce=quiesce.applies_to(row))
             if not row["image_id"]:
-                call.allow(f"{API}servers:create_image:allow_volume_backed", of=about(row))
+                call.allow(f"{API}servers:create_image:allow_volume_backed", of=policy_target(row))
                 work = "server.volumes_image"
                 named, asked["snapshot_ids"] = await self._snapshots(db, call, row, given["name"])
                 metadata = {**metadata, **named}
             image_id = await create_request.queued_image(
                 db, self._service, call, row, given["name"], metadata
             )
-            doing = Doing("createImage", work, "image_snapshot", IMAGE_S)
+            doing = ActionStart("createImage", work, "image_snapshot", IMAGE_S)
             await servers.begin(db, self._service, call, row, doing, image_id=image_id, **asked)
         self._service.wake()
         where = ("Location", call.url("images", image_id))
         if call.microversion >= (2, 45):
-            return Answer({"image_id": image_id}, 202)
-        return Answer(None, 202, (where,))
+            return ApiResponse({"image_id": image_id}, 202)
+        return ApiResponse(None, 202, (where,))
 
     async def _snapshots(
-        self, db: Connection, call: Call, row: Row, name_: str
+        self, db: Connection, call: ApiRequest, row: Row, name_: str
     ) -> tuple[dict[str, str], list[str]]:
         """What the image of a server on volumes names. Raises Fault 403 when the quota of snapshots is full."""
         try:
@@ -382,7 +384,7 @@ class ServerActions:
         except Refused as error:
             raise Fault(403, error.message) from None
 
-    async def backup(self, call: Call) -> Answer:
+    async def backup(self, call: ApiRequest) -> ApiResponse:
         """An image of its disk by a rota: of a kind, only the newest few are kept."""
         given = call.body["createBackup"]
         notes = {**(given.get("metadata") or {}), "backup_type": given["backup_type"]}
@@ -397,7 +399,7 @@ class ServerActions:
             image_id = await create_request.queued_image(
                 db, self._service, call, row, given["name"], notes, kind="backup"
             )
-            doing = Doing("createBackup", "server.image", "image_backup", IMAGE_S)
+            doing = ActionStart("createBackup", "server.image", "image_backup", IMAGE_S)
             kept = {"backup_type": given["backup_type"], "rotation": int(given["rotation"])}
             made = {
                 "id": image_id,
@@ -411,10 +413,10 @@ class ServerActions:
             await servers.begin(db, self._service, call, row, doing, **parameters)
         self._service.wake()
         if call.microversion >= (2, 45):
-            return Answer({"image_id": image_id}, 202)
-        return Answer(None, 202, (("Location", call.url("images", image_id)),))
+            return ApiResponse({"image_id": image_id}, 202)
+        return ApiResponse(None, 202, (("Location", call.url("images", image_id)),))
 
-    async def add_floating(self, call: Call) -> None:
+    async def add_floating(self, call: ApiRequest) -> None:
         """Lead an outside address to one of its ports (until 2.43)."""
         given = call.body["addFloatingIp"]
         row, floating = await self._floating(call, given["address"])
@@ -432,7 +434,7 @@ class ServerActions:
                 return
         raise bad_request("No fixed IP addresses available: unable to associate floating IP.")
 
-    async def remove_floating(self, call: Call) -> None:
+    async def remove_floating(self, call: ApiRequest) -> None:
         """Lead it there no more."""
         row, floating = await self._floating(call, call.body["removeFloatingIp"]["address"])
         if floating is None:
@@ -443,7 +445,7 @@ class ServerActions:
             raise conflict(f"Floating IP is not associated with instance {row['id']}")
         await self._lead(call, floating, {"port_id": None})
 
-    async def _floating(self, call: Call, address: str) -> tuple[Row, Row | None]:
+    async def _floating(self, call: ApiRequest, address: str) -> tuple[Row, Row | None]:
         if call.microversion > FLOATING_UNTIL:
             raise Fault(404, "The action is not there in this version of the API.")
         async with self._database.read() as db:
@@ -453,13 +455,13 @@ class ServerActions:
         found = body["floatingips"] if status == 200 else []
         return row, found[0] if found else None
 
-    async def _lead(self, call: Call, floating: Row, change: Row) -> None:
+    async def _lead(self, call: ApiRequest, floating: Row, change: Row) -> None:
         path = f"/network/v2.0/floatingips/{floating['id']}"
         status, body = await self._service.apps.ask(call, "PUT", path, {"floatingip": change})
         if status >= 300:
-            raise bad_request(f"Unable to associate floating IP: {said(body)}")
+            raise bad_request(f"Unable to associate floating IP: {error_message(body)}")
 
-    async def force_delete(self, call: Call) -> None:
+    async def force_delete(self, call: ApiRequest) -> None:
         """As delete: nothing is kept for a while here."""
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -467,12 +469,12 @@ class ServerActions:
         self._service.wake()
         self._service.reported.wake(row["id"])
 
-    async def restore(self, call: Call) -> None:
+    async def restore(self, call: ApiRequest) -> None:
         """There is never a server that is deleted and still kept."""
         async with self._database.read() as db:
             servers.check(await self._row(db, call), "restore")
 
-    async def reset_state(self, call: Call) -> None:
+    async def reset_state(self, call: ApiRequest) -> None:
         """Set the state by hand; work on it that was under way ends without a word.
 
         Devices come and go as before. A server that was still being built never will be: it gives back what it had.
@@ -491,11 +493,11 @@ class ServerActions:
                 columns["hints"] = move.without_image(row)
             if state == states.ACTIVE:
                 columns |= {"fault": None}
-            await servers.note(db, self._service, call, row["id"], "reset-state")
+            await servers.record_action_start(db, self._service, call, row["id"], "reset-state")
             await servers.change(db, self._service, row["id"], **columns)
         self._service.wake()
 
-    async def _tidy(self, db: Connection, call: Call, row: Row) -> None:
+    async def _tidy(self, db: Connection, call: ApiRequest, row: Row) -> None:
         """What is left of work on a server that ended without a word: claims, disks, and the image of one that is on a host."""
         await move.end_moves(db, self._service, row)
         if row["host"] and row["hints"].get("shelved_image"):
@@ -505,22 +507,22 @@ class ServerActions:
                 asked = {"disk_id": disk["id"]}
                 await servers.add_job(db, self._service, call, "disk.drop", row["id"], **asked)
 
-    async def reset_network(self, call: Call) -> None:
+    async def reset_network(self, call: ApiRequest) -> None:
         """Nothing to do: guests' networks need no resetting."""
         async with self._database.read() as db:
             await self._row(db, call)
         if call.microversion >= (2, 93):
             raise Fault(410, "The action is gone.")
 
-    async def add_group(self, call: Call) -> None:
+    async def add_group(self, call: ApiRequest) -> None:
         """Put a security group on its ports."""
         await self._change_groups(call, "addSecurityGroup", add=True)
 
-    async def remove_group(self, call: Call) -> None:
+    async def remove_group(self, call: ApiRequest) -> None:
         """Take one off."""
         await self._change_groups(call, "removeSecurityGroup", add=False)
 
-    async def _change_groups(self, call: Call, key: str, *, add: bool) -> None:
+    async def _change_groups(self, call: ApiRequest, key: str, *, add: bool) -> None:
         """All its ports, and what the server shows, or none of them."""
         async with self._database.write() as db:
             row = await self._row(db, call, locked=True)
@@ -546,7 +548,7 @@ class ServerActions:
             columns = {"security_groups": sorted(set(names.values()))}
             await servers.change(db, self._service, row["id"], **columns)
 
-    async def _group(self, db: Connection, call: Call, wanted: str) -> str:
+    async def _group(self, db: Connection, call: ApiRequest, wanted: str) -> str:
         """The id of the group that is named. Raises Fault 404, 409."""
         try:
             return (await self._service.networks.group_ids(db, call, [wanted]))[0]
@@ -555,7 +557,7 @@ class ServerActions:
         except Conflict as error:
             raise conflict(error.message) from None
 
-    async def change_password(self, call: Call) -> None:
+    async def change_password(self, call: ApiRequest) -> None:
         """Set the password of the guest's administrator, by its QEMU guest agent if its image says that it has one."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -572,7 +574,7 @@ class ServerActions:
                 f"Failed to set admin password on {row['id']} because {error.message}"
             ) from None
 
-    async def crash_dump(self, call: Call) -> None:
+    async def crash_dump(self, call: ApiRequest) -> None:
         """Hosts do not offer it."""
         if call.microversion < (2, 17):
             raise bad_request("There is no such action: trigger_crash_dump")
@@ -580,7 +582,7 @@ class ServerActions:
             servers.check(await self._row(db, call), "trigger_crash_dump")
         raise not_built("trigger_crash_dump")
 
-    async def output(self, call: Call) -> dict[str, Any]:
+    async def output(self, call: ApiRequest) -> dict[str, Any]:
         """The last lines of its serial console."""
         given = call.body["os-getConsoleOutput"] or {}
         length = given.get("length")
@@ -592,7 +594,7 @@ class ServerActions:
             lines = lines[-int(length) :] if int(length) else []
         return {"output": "\n".join(lines)}
 
-    async def console(self, call: Call) -> dict[str, Any]:
+    async def console(self, call: ApiRequest) -> dict[str, Any]:
         """A console by the old actions (until 2.5)."""
         key = next(iter(call.body))
         if call.microversion >= (2, 6):

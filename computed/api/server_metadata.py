@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from computed.access import allowed
+from computed.access import get_authorized_server
 from computed.api.paths import both
 from computed.api.schemas import TAG_CHARS, metadata, one, tag
 from computed.db import quotas, servers
 from computed.service import Service
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
 from core.api.schema import array
@@ -51,53 +51,53 @@ class Metadata:
         await quotas.check_items(db, row["project_id"], "metadata_items", len(new))
         await servers.change(db, self._service, row["id"], metadata=new)
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All of it."""
         async with self._database.read() as db:
-            return {"metadata": (await allowed(db, call))["metadata"]}
+            return {"metadata": (await get_authorized_server(db, call))["metadata"]}
 
-    async def add(self, call: Call) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Add to it."""
         async with self._database.write() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
             new = {**row["metadata"], **call.part("metadata")}
             await self._write(db, row, new)
         return {"metadata": new}
 
-    async def replace(self, call: Call) -> dict[str, Any]:
+    async def replace(self, call: ApiRequest) -> dict[str, Any]:
         """Put something else in its place."""
         async with self._database.write() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
             await self._write(db, row, call.part("metadata"))
         return {"metadata": call.part("metadata")}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One item."""
         key = call.variables["key"]
         async with self._database.read() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
         if key not in row["metadata"]:
             raise Fault(404, "Metadata item was not found")
         return {"meta": {key: row["metadata"][key]}}
 
-    async def set(self, call: Call) -> dict[str, Any]:
+    async def set(self, call: ApiRequest) -> dict[str, Any]:
         """Set one item."""
         given, key = call.part("meta"), call.variables["key"]
         if list(given) != [key]:
             raise bad_request("Request body and URI mismatch")
         async with self._database.write() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
             await self._write(db, row, {**row["metadata"], **given})
         return {"meta": given}
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """Remove one item."""
         key = call.variables["key"]
         async with self._database.write() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             servers.check_unlocked(call, row)
             if key not in row["metadata"]:
                 raise Fault(404, "Metadata item was not found")
@@ -127,57 +127,57 @@ class Tags:
             ]
         )
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All."""
         async with self._database.read() as db:
-            return {"tags": (await allowed(db, call))["tags"]}
+            return {"tags": (await get_authorized_server(db, call))["tags"]}
 
-    async def _write(self, db: Connection, call: Call, tags: set[str]) -> None:
+    async def _write(self, db: Connection, call: ApiRequest, tags: set[str]) -> None:
         if len(tags) > TAG_COUNT_MAX:
             raise bad_request(f"The number of tags exceeded the per-server limit {TAG_COUNT_MAX}")
         await servers.change(db, self._service, call.variables["server_id"], tags=sorted(tags))
 
-    async def replace(self, call: Call) -> dict[str, Any]:
+    async def replace(self, call: ApiRequest) -> dict[str, Any]:
         """Others in their place."""
         async with self._database.write() as db:
-            await allowed(db, call)
+            await get_authorized_server(db, call)
             await self._write(db, call, set(call.body["tags"]))
         return {"tags": sorted(set(call.body["tags"]))}
 
-    async def clear(self, call: Call) -> None:
+    async def clear(self, call: ApiRequest) -> None:
         """None."""
         async with self._database.write() as db:
-            await allowed(db, call)
+            await get_authorized_server(db, call)
             await self._write(db, call, set())
 
-    async def show(self, call: Call) -> None:
+    async def show(self, call: ApiRequest) -> None:
         """Whether a tag is there."""
         async with self._database.read() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
         self._held(call, row)
 
-    def _held(self, call: Call, row: Row) -> str:
+    def _held(self, call: ApiRequest, row: Row) -> str:
         wanted = call.variables["tag"]
         if wanted not in row["tags"]:
             raise Fault(404, f"Server {row['id']} has no tag '{wanted[:TAG_CHARS]}'")
         return wanted
 
-    async def add(self, call: Call) -> Answer:
+    async def add(self, call: ApiRequest) -> ApiResponse:
         """Add one."""
         wanted = call.variables["tag"]
         tag(wanted, "tag")
         async with self._database.write() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             if wanted in row["tags"]:
-                return Answer(None, 204)
+                return ApiResponse(None, 204)
             await self._write(db, call, {*row["tags"], wanted})
         where = call.url("v2.1", "servers", row["id"], "tags", wanted)
-        return Answer(None, 201, (("Location", where),))
+        return ApiResponse(None, 201, (("Location", where),))
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """Remove one."""
         async with self._database.write() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             wanted = self._held(call, row)
             await self._write(db, call, set(row["tags"]) - {wanted})
 
@@ -199,13 +199,13 @@ class Password:
             ]
         )
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Show it, as the guest encrypted it."""
         async with self._database.read() as db:
-            return {"password": (await allowed(db, call))["password"] or ""}
+            return {"password": (await get_authorized_server(db, call))["password"] or ""}
 
-    async def clear(self, call: Call) -> None:
+    async def clear(self, call: ApiRequest) -> None:
         """Forget it."""
         async with self._database.write() as db:
-            row = await allowed(db, call)
+            row = await get_authorized_server(db, call)
             await servers.change(db, self._service, row["id"], password=None)

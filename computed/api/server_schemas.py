@@ -22,14 +22,14 @@ from core.api.fault import bad_request
 from core.api.microversion import Version
 from core.api.schema import (
     Check,
-    Shape,
-    anything,
+    ObjectSchema,
+    any_object,
+    any_value,
     array,
     choice,
+    invalid_field,
     nullable,
-    plain_object,
     text,
-    wrong,
 )
 
 USER_DATA_CHARS = 65535
@@ -37,7 +37,7 @@ HOSTNAME = text(1, 63, pattern=r"[a-zA-Z0-9]([a-zA-Z0-9-]*[a-zA-Z0-9])?")
 DNS_LABEL = r"[a-zA-Z0-9]([a-zA-Z0-9-]{0,61}[a-zA-Z0-9])?"
 FULL_HOSTNAME = text(1, 255, pattern=rf"{DNS_LABEL}(\.{DNS_LABEL})*")
 DISK_CONFIG = choice("AUTO", "MANUAL")
-MAPPING = Shape(
+MAPPING = ObjectSchema(
     {
         "virtual_name": text(1, 255),
         "volume_id": uuid,
@@ -45,11 +45,11 @@ MAPPING = Shape(
         "volume_size": nullable(whole(1)),
         "device_name": nullable(text(1, 255)),
         "delete_on_termination": flag,
-        "no_device": anything,
+        "no_device": any_value,
         "connection_info": text(1, 255),
     }
 )
-MAPPING_2 = Shape(
+MAPPING_2 = ObjectSchema(
     {
         "source_type": choice("volume", "image", "snapshot", "blank"),
         "destination_type": choice("local", "volume"),
@@ -62,7 +62,7 @@ MAPPING_2 = Shape(
         "device_type": text(0, 255),
         "disk_bus": text(0, 255),
         "delete_on_termination": flag,
-        "no_device": anything,
+        "no_device": any_value,
         "tag": tag,
         "volume_type": nullable(text(0, 255)),
         "connection_info": text(1, 255),
@@ -72,13 +72,13 @@ MAPPING_2 = Shape(
     },
     more=False,
 )
-NETWORK = Shape(
+NETWORK = ObjectSchema(
     {"uuid": nullable(uuid), "port": nullable(uuid), "fixed_ip": any_address, "tag": tag},
     more=False,
 )
-FILE = Shape({"path": text(), "contents": base64_text(1 << 20)}, ["path"], more=False)
-HEEDED = {"group": uuid, "different_host": anything, "same_host": anything}
-HINTS = Shape(HEEDED, more=False)
+FILE = ObjectSchema({"path": text(), "contents": base64_text(1 << 20)}, ["path"], more=False)
+HEEDED = {"group": uuid, "different_host": any_value, "same_host": any_value}
+HINTS = ObjectSchema(HEEDED, more=False)
 # what a scheduler keeps for itself is not taken from users (CVE-2026-46448)
 HINTS_RESERVED = ("_", "source_node", "requested_destination", "shelved_image")
 HINTS_NOT_BUILT = frozenset(
@@ -117,17 +117,17 @@ def config_drive(value: Any, where: str) -> None:
 
 def group(value: Any, where: str) -> None:
     """A security group by name."""
-    Shape({"name": text(1, 255)}, more=False)(value, where)
+    ObjectSchema({"name": text(1, 255)}, more=False)(value, where)
 
 
 def _image(value: Any, where: str) -> None:
     if not isinstance(value, str) or len(value) > 512:
-        raise wrong(where, value, "is not a reference to an image")
+        raise invalid_field(where, value, "is not a reference to an image")
 
 
 def _flavor(value: Any, where: str) -> None:
     if isinstance(value, bool) or not isinstance(value, (str, int)) or value == "":
-        raise wrong(where, value, "is not a reference to a flavor")
+        raise invalid_field(where, value, "is not a reference to a flavor")
 
 
 COMMON: dict[str, Check] = {
@@ -160,8 +160,8 @@ CREATED: dict[str, Check] = {
     "tags": array(tag, most=50, unique=True),
     "host": text(1, 255),
     "hypervisor_hostname": text(1, 255),
-    "os:scheduler_hints": plain_object,
-    "OS-SCH-HNT:scheduler_hints": plain_object,
+    "os:scheduler_hints": any_object,
+    "OS-SCH-HNT:scheduler_hints": any_object,
 }
 # attributes and the versions in which they are known: from, and before
 VERSIONS: dict[str, tuple[Version, Version]] = {
@@ -214,14 +214,14 @@ def fit(
         raise bad_request("Invalid input for field 'networks': it is not of type 'array'")
     if version >= (2, 37) and "networks" in known and "networks" not in given:
         raise bad_request("'networks' is a required property")
-    Shape(fits, required, more=False)(given, "server")
+    ObjectSchema(fits, required, more=False)(given, "server")
 
 
-CREATE = Shape(
+CREATE = ObjectSchema(
     {
-        "server": plain_object,
-        "os:scheduler_hints": plain_object,
-        "OS-SCH-HNT:scheduler_hints": plain_object,
+        "server": any_object,
+        "os:scheduler_hints": any_object,
+        "OS-SCH-HNT:scheduler_hints": any_object,
     },
     ["server"],
     more=False,

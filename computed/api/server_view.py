@@ -12,7 +12,7 @@ from computed.api.paths import bookmark, links
 from computed.db import hosts, servers
 from computed.service import Service
 from computed.times import instant, precise
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -33,7 +33,9 @@ class Context(NamedTuple):
     specs: bool
 
 
-async def context_of(db: Connection, service: Service, call: Call, found: Sequence[Row]) -> Context:
+async def context_of(
+    db: Connection, service: Service, call: ApiRequest, found: Sequence[Row]
+) -> Context:
     """Read it."""
     disks: dict[str, list[Row]] = defaultdict(list)
     nics: dict[str, list[Row]] = defaultdict(list)
@@ -64,7 +66,7 @@ async def context_of(db: Connection, service: Service, call: Call, found: Sequen
     )
 
 
-def brief(call: Call, row: Row) -> dict[str, Any]:
+def brief(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A server in a list without details."""
     return {"id": row["id"], "name": row["name"], "links": links(call, "servers", row["id"])}
 
@@ -92,7 +94,7 @@ def addresses(nics: Sequence[Row]) -> dict[str, list[dict[str, Any]]]:
     return found
 
 
-def flavor_shown(call: Call, flavor: Row, *, specs: bool) -> dict[str, Any]:
+def flavor_shown(call: ApiRequest, flavor: Row, *, specs: bool) -> dict[str, Any]:
     """The flavor inside a server."""
     if call.microversion < (2, 47):
         return {"id": flavor["id"], "links": bookmark(call, "flavors", flavor["id"])}
@@ -109,7 +111,7 @@ def flavor_shown(call: Call, flavor: Row, *, specs: bool) -> dict[str, Any]:
     return shown
 
 
-def image_shown(call: Call, row: Row) -> Any:
+def image_shown(call: ApiRequest, row: Row) -> Any:
     """The image inside a server; text when it was booted from a volume."""
     if not row["image_id"]:
         return ""
@@ -122,7 +124,7 @@ def image_shown(call: Call, row: Row) -> Any:
     return shown
 
 
-def volumes_shown(call: Call, disks: Sequence[Row]) -> list[dict[str, Any]]:
+def volumes_shown(call: ApiRequest, disks: Sequence[Row]) -> list[dict[str, Any]]:
     """Attached volumes; the server's own disk is none."""
     found: list[dict[str, Any]] = []
     for disk in disks:
@@ -135,7 +137,7 @@ def volumes_shown(call: Call, disks: Sequence[Row]) -> list[dict[str, Any]]:
     return found
 
 
-def full(call: Call, row: Row, context: Context, *, single: bool = True) -> dict[str, Any]:
+def full(call: ApiRequest, row: Row, context: Context, *, single: bool = True) -> dict[str, Any]:
     """A server with everything. `single`: shown by itself, which tells a little more than a list."""
     version = call.microversion
     status = states.status_of(row["vm_state"], row["task_state"])
@@ -199,7 +201,7 @@ def fault_shown(fault: Row) -> dict[str, Any]:
     }
 
 
-def for_admins(call: Call, row: Row) -> dict[str, Any]:
+def for_admins(call: ApiRequest, row: Row) -> dict[str, Any]:
     """Where a server is, and what it is called there."""
     found: dict[str, Any] = {
         f"{ATTRIBUTE}host": row["host"],
@@ -219,7 +221,7 @@ def for_admins(call: Call, row: Row) -> dict[str, Any]:
     return found
 
 
-def by_version(call: Call, row: Row, context: Context) -> dict[str, Any]:
+def by_version(call: ApiRequest, row: Row, context: Context) -> dict[str, Any]:
     """What later versions added."""
     version = call.microversion
     shown: dict[str, Any] = {}
@@ -242,7 +244,7 @@ def by_version(call: Call, row: Row, context: Context) -> dict[str, Any]:
     return shown
 
 
-async def view(db: Connection, service: Service, call: Call, row: Row) -> dict[str, Any]:
+async def view(db: Connection, service: Service, call: ApiRequest, row: Row) -> dict[str, Any]:
     """One server in full."""
     return full(call, row, await context_of(db, service, call, [row]))
 

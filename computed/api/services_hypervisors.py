@@ -10,16 +10,16 @@ import sqlalchemy as sa
 
 from computed.api import listing
 from computed.api.paths import both
-from computed.api.schemas import flag, truth
+from computed.api.schemas import as_bool, flag
 from computed.db import hosts, servers
 from computed.fault import not_built
 from computed.scheduler import filters
 from computed.service import ZONE, Service
 from computed.times import precise
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Shape, choice, text
+from core.api.schema import ObjectSchema, choice, text
 from core.errors import NotFound
 from core.sql import rows
 from core.sql.database import Connection
@@ -42,7 +42,7 @@ TOTALS = (
     "vcpus",
     "vcpus_used",
 )
-UPDATE = Shape(
+UPDATE = ObjectSchema(
     {
         "host": text(1, 255),
         "binary": text(1, 255),
@@ -83,7 +83,7 @@ class Services:
             ]
         ) + both(old, until=(2, 52))
 
-    def _shown(self, call: Call, row: Row, zone: str) -> dict[str, Any]:
+    def _shown(self, call: ApiRequest, row: Row, zone: str) -> dict[str, Any]:
         version = call.microversion
         new = version >= (2, 53)
         body: dict[str, Any] = {
@@ -123,7 +123,7 @@ class Services:
         state = "up" if hosts.alive(self._service, row) else "down"
         return {**row, "binary": BINARY, "state": state}
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All, or those of a host or a binary."""
         call.allow()
         async with self._database.read() as db:
@@ -142,7 +142,7 @@ class Services:
         await rows.update(db, hosts.TABLE, row["id"], columns)
         return {**row, **columns}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Enable or disable a host, or say that it is down."""
         call.allow()
         given, table = call.body, hosts.TABLE
@@ -159,7 +159,7 @@ class Services:
             raise bad_request("Specifying 'disabled_reason' when status is 'enabled' is invalid.")
         async with self._database.write() as db:
             same = table.c.service_id == call.variables["service_id"]
-            row = await rows.first(db, sa.select(table).where(same))
+            row = await rows.fetch_one(db, sa.select(table).where(same))
             if row is None:
                 raise Fault(404, f"Service {call.variables['service_id'][:80]} could not be found.")
             columns: Row = {}
@@ -167,12 +167,12 @@ class Services:
                 columns["disabled"] = given["status"] == "disabled"
                 columns["disabled_reason"] = given.get("disabled_reason")
             if "forced_down" in given:
-                columns["forced_down"] = truth(given["forced_down"])
+                columns["forced_down"] = as_bool(given["forced_down"])
             row = await self._changed(db, row, columns)
             zone = hosts.zone_of(await hosts.aggregates(db), row["name"])
         return {"service": self._shown(call, self._compute(row), zone)}
 
-    async def old_update(self, call: Call) -> dict[str, Any]:
+    async def old_update(self, call: ApiRequest) -> dict[str, Any]:
         """The same by name, as it was until 2.52."""
         call.allow()
         given = call.body
@@ -188,7 +188,7 @@ class Services:
         if verb == "force-down":
             if call.microversion < (2, 11) or "forced_down" not in given:
                 raise Fault(404, "The resource could not be found.")
-            columns = {"forced_down": truth(given["forced_down"])}
+            columns = {"forced_down": as_bool(given["forced_down"])}
         async with self._database.write() as db:
             if given["binary"] != BINARY:
                 raise Fault(
@@ -204,7 +204,7 @@ class Services:
             body["disabled_reason"] = row["disabled_reason"]
         return {"service": body}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Forget a host that is gone and has no server."""
         call.allow()
         wanted, table = call.variables["service_id"], hosts.TABLE
@@ -260,7 +260,7 @@ class Hypervisors:
             ),
         ]
 
-    def _brief(self, call: Call, row: Row) -> dict[str, Any]:
+    def _brief(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         return {
             "id": row["id"] if call.microversion >= (2, 53) else row["number"],
             "hypervisor_hostname": row["name"],
@@ -268,7 +268,7 @@ class Hypervisors:
             "status": "disabled" if row["disabled"] else "enabled",
         }
 
-    async def _full(self, db: Connection, call: Call, row: Row) -> dict[str, Any]:
+    async def _full(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         version, capacity = call.microversion, row["capacity"]
         body: dict[str, Any] = {
             **self._brief(call, row),
@@ -286,7 +286,7 @@ class Hypervisors:
             return body
         return body | await self._sizes(db, call, row)
 
-    async def _sizes(self, db: Connection, call: Call, row: Row) -> dict[str, Any]:
+    async def _sizes(self, db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
         """What was shown until 2.87."""
         held = await hosts.usage(db, row["id"])
         count = len(await servers.of_host(db, row["name"]))
@@ -311,7 +311,7 @@ class Hypervisors:
             "vcpus_used": of(filters.VCPU, "used"),
         }
 
-    async def _held(self, db: Connection, call: Call) -> listing.Page:
+    async def _held(self, db: Connection, call: ApiRequest) -> listing.Page:
         held = await hosts.everyone(db)
         pattern = call.query.get("hypervisor_hostname_pattern")
         if pattern is not None and call.microversion >= (2, 53):
@@ -323,7 +323,7 @@ class Hypervisors:
             return listing.cut(call, held, key)
         return listing.Page(held, more=False)
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Names."""
         call.allow()
         async with self._database.read() as db:
@@ -333,17 +333,17 @@ class Hypervisors:
             ]
         return {"hypervisors": shown} | self._link(call, found)
 
-    def _link(self, call: Call, found: listing.Page) -> dict[str, Any]:
+    def _link(self, call: ApiRequest, found: listing.Page) -> dict[str, Any]:
         if call.microversion < (2, 33):
             return {}
         key = "id" if call.microversion >= (2, 53) else "number"
         return listing.next_link(call, "hypervisors_links", found, key)
 
     async def _with_servers(
-        self, db: Connection, call: Call, body: dict[str, Any]
+        self, db: Connection, call: ApiRequest, body: dict[str, Any]
     ) -> dict[str, Any]:
         """With the servers of each (2.53)."""
-        if call.microversion < (2, 53) or not truth(call.query.get("with_servers") or "false"):
+        if call.microversion < (2, 53) or not as_bool(call.query.get("with_servers") or "false"):
             return body
         held = await servers.of_host(db, body["hypervisor_hostname"])
         if held or call.microversion >= (2, 75):
@@ -352,7 +352,7 @@ class Hypervisors:
             ]
         return body
 
-    async def detail(self, call: Call) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """With everything."""
         call.allow()
         async with self._database.read() as db:
@@ -363,7 +363,7 @@ class Hypervisors:
             ]
         return {"hypervisors": shown} | self._link(call, found)
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         wanted = call.variables["hypervisor_id"]
         key = "id" if call.microversion >= (2, 53) else "number"
         if key == "id" and len(wanted.replace("-", "")) != 32:
@@ -373,14 +373,14 @@ class Hypervisors:
                 return row
         raise Fault(404, f"Hypervisor with ID '{wanted[:80]}' could not be found.")
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         call.allow()
         async with self._database.read() as db:
             body = await self._full(db, call, await self._row(db, call))
             return {"hypervisor": await self._with_servers(db, call, body)}
 
-    async def uptime(self, call: Call) -> dict[str, Any]:
+    async def uptime(self, call: ApiRequest) -> dict[str, Any]:
         """How long it has been up: hosts do not tell."""
         call.allow()
         async with self._database.read() as db:
@@ -389,7 +389,7 @@ class Hypervisors:
             raise bad_request("The host is down.")
         return {"hypervisor": {**self._brief(call, row), "uptime": ""}}
 
-    async def statistics(self, call: Call) -> dict[str, Any]:
+    async def statistics(self, call: ApiRequest) -> dict[str, Any]:
         """All together."""
         call.allow()
         async with self._database.read() as db:
@@ -397,21 +397,21 @@ class Hypervisors:
         found = {name: sum(one[name] for one in held) for name in TOTALS}
         return {"hypervisor_statistics": {**found, "count": len(held)}}
 
-    async def _matching(self, db: Connection, call: Call) -> Sequence[Row]:
+    async def _matching(self, db: Connection, call: ApiRequest) -> Sequence[Row]:
         wanted = call.variables["hypervisor_id"]
         held = [row for row in await hosts.everyone(db) if wanted in row["name"]]
         if not held:
             raise Fault(404, f"No hypervisor matching '{wanted[:80]}' could be found.")
         return held
 
-    async def search(self, call: Call) -> dict[str, Any]:
+    async def search(self, call: ApiRequest) -> dict[str, Any]:
         """Those whose names hold a text."""
         call.allow()
         async with self._database.read() as db:
             held = await self._matching(db, call)
         return {"hypervisors": [self._brief(call, row) for row in held]}
 
-    async def servers(self, call: Call) -> dict[str, Any]:
+    async def servers(self, call: ApiRequest) -> dict[str, Any]:
         """The same with their servers."""
         call.allow()
         found = []
@@ -446,13 +446,13 @@ class OldHosts:
             [
                 Route("GET", top, f"{rule}:list", self.list),
                 Route("GET", single, f"{rule}:show", self.show),
-                Route("PUT", single, f"{rule}:update", self.update, 200, Shape({})),
+                Route("PUT", single, f"{rule}:update", self.update, 200, ObjectSchema({})),
                 *power,
             ],
             until=(2, 42),
         )
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Names, services and zones."""
         call.allow()
         zone = call.query.get("zone")
@@ -470,7 +470,7 @@ class OldHosts:
         ]
         return {"hosts": found}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """What a host has, and what is used of it."""
         call.allow()
         async with self._database.read() as db:
@@ -492,7 +492,7 @@ class OldHosts:
             )
         return {"host": found}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Enable or disable it."""
         call.allow()
         given = call.body
@@ -513,7 +513,7 @@ class OldHosts:
             await rows.update(db, hosts.TABLE, row["id"], {"disabled": disabled})
         return {"host": row["name"], "status": "disabled" if disabled else "enabled"}
 
-    async def power(self, call: Call) -> None:
+    async def power(self, call: ApiRequest) -> None:
         """Not built: hosts are not powered from here."""
         call.allow()
         async with self._database.read() as db:
@@ -541,7 +541,7 @@ class Zones:
     def _available(self, held: list[Row]) -> bool:
         return any(not row["disabled"] for row in held)
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Names and whether they can be used."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._database.read() as db:
@@ -556,7 +556,7 @@ class Zones:
         ]
         return {"availabilityZoneInfo": shown}
 
-    async def detail(self, call: Call) -> dict[str, Any]:
+    async def detail(self, call: ApiRequest) -> dict[str, Any]:
         """With their hosts."""
         call.allow()
         async with self._database.read() as db:

@@ -6,28 +6,28 @@ from collections.abc import Mapping, Sequence
 from typing import Any
 from urllib.parse import quote, urlencode
 
-from computed.access import own_project
+from computed.access import caller_project
 from computed.api import listing
 from computed.api.paths import both
 from computed.api.schemas import one, whole
-from computed.fault import said
+from computed.fault import error_message
 from computed.service import Service
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Shape, anything, nullable, plain_object, text
+from core.api.schema import ObjectSchema, any_object, any_value, nullable, text
 
 API = "os_compute_api:os-volumes"
 UNTIL = (2, 35)
 VOLUME = one(
     "volume",
-    Shape(
+    ObjectSchema(
         {
             "size": whole(1),
             "display_name": nullable(text(0, 255)),
             "display_description": nullable(text()),
             "volume_type": nullable(text()),
-            "metadata": nullable(plain_object),
+            "metadata": nullable(any_object),
             "availability_zone": nullable(text()),
             "snapshot_id": nullable(text()),
         },
@@ -37,12 +37,12 @@ VOLUME = one(
 )
 SNAPSHOT = one(
     "snapshot",
-    Shape(
+    ObjectSchema(
         {
             "volume_id": text(1, 255),
             "display_name": nullable(text(0, 255)),
             "display_description": nullable(text()),
-            "force": anything,
+            "force": any_value,
         },
         ["volume_id"],
         more=False,
@@ -115,32 +115,32 @@ class VolumeProxy:
             until=UNTIL,
         )
 
-    async def _ask(self, call: Call, method: str, path: str, body: Any = None) -> Any:
-        call.allow(of={"project_id": own_project(call)})
+    async def _ask(self, call: ApiRequest, method: str, path: str, body: Any = None) -> Any:
+        call.allow(of={"project_id": caller_project(call)})
         status, found = await self._service.apps.ask(call, method, f"/volume/v3{path}", body)
         if status < 300:
             return found
         if status == 413:
-            raise Fault(403, said(found))
-        raise Fault(status if status in {400, 401, 403, 404, 409} else 500, said(found))
+            raise Fault(403, error_message(found))
+        raise Fault(status if status in {400, 401, 403, 404, 409} else 500, error_message(found))
 
-    def _page(self, call: Call, found: Sequence[Any]) -> list[Any]:
+    def _page(self, call: ApiRequest, found: Sequence[Any]) -> list[Any]:
         start = listing.whole(call, "offset") or 0
         return list(found[start : start + listing.limit_of(call)])
 
-    async def volumes(self, call: Call) -> dict[str, Any]:
+    async def volumes(self, call: ApiRequest) -> dict[str, Any]:
         """All."""
         limit, offset = listing.limit_of(call), listing.whole(call, "offset") or 0
         query = urlencode({"limit": limit, "offset": offset})
         found = await self._ask(call, "GET", f"/volumes/detail?{query}")
         return {"volumes": [volume_shown(volume) for volume in found["volumes"]]}
 
-    async def volume(self, call: Call) -> dict[str, Any]:
+    async def volume(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         path = f"/volumes/{quote(call.variables['name'], safe='')}"
         return {"volume": volume_shown((await self._ask(call, "GET", path))["volume"])}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """A new one."""
         given = call.part("volume")
         body = {
@@ -155,23 +155,23 @@ class VolumeProxy:
         found = await self._ask(call, "POST", "/volumes", {"volume": body})
         return {"volume": volume_shown(found["volume"])}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove it."""
         await self._ask(call, "DELETE", f"/volumes/{quote(call.variables['name'], safe='')}")
 
-    async def snapshots(self, call: Call) -> dict[str, Any]:
+    async def snapshots(self, call: ApiRequest) -> dict[str, Any]:
         """All."""
         found = await self._ask(call, "GET", "/snapshots/detail")
         return {
             "snapshots": [snapshot_shown(one_of) for one_of in self._page(call, found["snapshots"])]
         }
 
-    async def snapshot(self, call: Call) -> dict[str, Any]:
+    async def snapshot(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         path = f"/snapshots/{quote(call.variables['name'], safe='')}"
         return {"snapshot": snapshot_shown((await self._ask(call, "GET", path))["snapshot"])}
 
-    async def create_snapshot(self, call: Call) -> dict[str, Any]:
+    async def create_snapshot(self, call: ApiRequest) -> dict[str, Any]:
         """A new one."""
         given = call.part("snapshot")
         force = given.get("force", False)
@@ -186,6 +186,6 @@ class VolumeProxy:
         found = await self._ask(call, "POST", "/snapshots", {"snapshot": body})
         return {"snapshot": snapshot_shown(found["snapshot"])}
 
-    async def drop(self, call: Call) -> None:
+    async def drop(self, call: ApiRequest) -> None:
         """Remove it."""
         await self._ask(call, "DELETE", f"/snapshots/{quote(call.variables['name'], safe='')}")

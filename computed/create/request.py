@@ -10,13 +10,13 @@ from typing import Any, NamedTuple
 import msgspec
 
 from computed.access import is_admin
-from computed.api.schemas import UUID, truth
+from computed.api.schemas import UUID, as_bool
 from computed.api.server_schemas import MAPPING_2
 from computed.create import local_disks
 from computed.db import flavors
 from computed.guest import image_properties
 from computed.service import Service
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.errors import Conflict, NotFound, Refused
 from core.image_attributes import new_image, properties_of
@@ -51,7 +51,7 @@ class Nics(NamedTuple):
     allocate: bool = False
 
 
-async def flavor_of(db: Connection, call: Call, reference: Any) -> Row:
+async def flavor_of(db: Connection, call: ApiRequest, reference: Any) -> Row:
     """The flavor that a request names by id or link. Raises Fault 400."""
     flavor_id = str(reference).rstrip("/").rpartition("/")[2]
     try:
@@ -63,7 +63,7 @@ async def flavor_of(db: Connection, call: Call, reference: Any) -> Row:
     return row
 
 
-async def image_of(db: Connection, service: Service, call: Call, reference: str) -> Image:
+async def image_of(db: Connection, service: Service, call: ApiRequest, reference: str) -> Image:
     """The image that a request names by id or link. Raises Fault 400."""
     image_id = reference.rstrip("/").rpartition("/")[2]
     if not UUID.fullmatch(image_id):
@@ -106,8 +106,8 @@ def frozen_image(image: Image) -> Row:
     }
 
 
-async def origin_of(
-    db: Connection, service: Service, call: Call, given: Row, image: Image | None
+async def boot_image_metadata(
+    db: Connection, service: Service, call: ApiRequest, given: Row, image: Image | None
 ) -> Row:
     """What a server keeps of its image; of one that boots from a volume, of the image that is in there. Raises Fault 400.
 
@@ -132,7 +132,9 @@ async def origin_of(
     return {"properties": {name: known[name] for name in known.keys() - OF_DISKS - OF_VOLUMES}}
 
 
-async def disk_image_of(db: Connection, service: Service, call: Call, reference: str) -> Image:
+async def disk_image_of(
+    db: Connection, service: Service, call: ApiRequest, reference: str
+) -> Image:
     """An image for a server that is there, with a disk in it and for hardware that is built. Raises Fault 400."""
     image = await image_of(db, service, call, reference)
     if not image.size and mappings_in(image):
@@ -211,7 +213,7 @@ def root_of(service: Service, image: Image, flavor: Row, room_gb: int = 0) -> Ro
     )
 
 
-def own_disks(service: Service, flavor: Row, bus: str) -> list[Row]:
+def flavor_disks(service: Service, flavor: Row, bus: str) -> list[Row]:
     """Blank disks that a flavor promises beside the root: ephemeral, and swap. Their `source_id` says which they are."""
     usual: Row = {"bus": bus, "delete_with_server": True, "hidden": True}
     sizes = {"ephemeral": flavor["ephemeral_gb"], "swap": -(-flavor["swap_mb"] // 1024)}
@@ -226,7 +228,7 @@ def own_disks(service: Service, flavor: Row, bus: str) -> list[Row]:
     ]
 
 
-def not_asked(asked: list[tuple[Row, str]], promised: list[Row]) -> list[Row]:
+def default_blank_disks(asked: list[tuple[Row, str]], promised: list[Row]) -> list[Row]:
     """Those blank disks of a flavor that a request does not divide by itself. Raises Fault 400 when it asks for more. Pure."""
     left = {row["source_id"]: row for row in promised}
     for kind in {kind for _, kind in asked}:
@@ -283,7 +285,7 @@ def mappings_in(image: Image | None) -> list[Row]:
     return mappings
 
 
-def mappings_of(call: Call, given: Row, image: Image | None = None) -> list[Row]:
+def mappings_of(call: ApiRequest, given: Row, image: Image | None = None) -> list[Row]:
     """Block device mappings in their second form, whichever was sent. Raises Fault 400.
 
     Those of the image come last, and a device that the request names itself is the request's (as Nova merges them).
@@ -331,14 +333,14 @@ def mappings_of(call: Call, given: Row, image: Image | None = None) -> list[Row]
 async def disks_of(
     db: Connection,
     service: Service,
-    call: Call,
+    call: ApiRequest,
     given: Row,
     *,
     image: Image | None,
     origin: Row,
     flavor: Row,
 ) -> list[Row]:
-    """All disks of a server, the one to boot from first; `origin` as in `origin_of`. Raises Fault 400, 403."""
+    """All disks of a server, the one to boot from first; `origin` as in `boot_image_metadata`. Raises Fault 400, 403."""
     properties = origin.get("properties", {})
     bus = image_properties.disk_bus(properties)
     mappings = mappings_of(call, given, image)
@@ -364,14 +366,14 @@ async def disks_of(
         )
     if boots != list(range(len(boots))):
         raise bad_request("Block Device Mapping is Invalid: Boot sequence is not valid.")
-    found += not_asked(blank, own_disks(service, flavor, bus))
+    found += default_blank_disks(blank, flavor_disks(service, flavor, bus))
     check_buses(properties, found)
     found.sort(key=local_disks.device_order)
     local_disks.assign_labels(found, properties)
-    return named(found)
+    return assign_device_names(found)
 
 
-def named(found: list[Row]) -> list[Row]:
+def assign_device_names(found: list[Row]) -> list[Row]:
     """Disks with their positions and device names. Raises Fault 400, 403 for too many or equal names.
 
     A name that was asked for tells disks of a request apart and is not followed, as with Nova's driver of libvirt: a machine takes those
@@ -409,7 +411,7 @@ def device_of(given: Any) -> str:
 async def _mapped(
     db: Connection,
     service: Service,
-    call: Call,
+    call: ApiRequest,
     mapping: Row,
     *,
     image: Image | None,
@@ -432,7 +434,7 @@ async def _mapped(
     size = int(mapping.get("volume_size") or 0)
     columns: Row = {
         "boot_index": -1 if index is None or int(index) < 0 else int(index),
-        "delete_with_server": truth(mapping.get("delete_on_termination", False)),
+        "delete_with_server": as_bool(mapping.get("delete_on_termination", False)),
         "device": device_of(mapping.get("device_name")),
         "tag": mapping.get("tag"),
         "volume_type": mapping.get("volume_type"),
@@ -505,7 +507,13 @@ def _local(
 
 
 async def _volume(
-    db: Connection, service: Service, call: Call, volume_id: str, columns: Row, *, imaged: bool
+    db: Connection,
+    service: Service,
+    call: ApiRequest,
+    volume_id: str,
+    columns: Row,
+    *,
+    imaged: bool,
 ) -> Row:
     """A volume of the caller's. `imaged`: the request names an image, so the volume may be blank."""
     try:
@@ -548,7 +556,7 @@ def nic_row(service: Service, network_id: str, **columns: Any) -> Row:
 async def nics_of(
     db: Connection,
     service: Service,
-    call: Call,
+    call: ApiRequest,
     given: Row,
     group_names: list[str],
     *,
@@ -589,7 +597,7 @@ async def nics_of(
 
 
 async def _named_nics(
-    db: Connection, service: Service, call: Call, wanted: list[Row], project_id: str
+    db: Connection, service: Service, call: ApiRequest, wanted: list[Row], project_id: str
 ) -> list[Row]:
     networks = await _networks(
         db, service, call, [str(one["uuid"]) for one in wanted if one.get("uuid")]
@@ -620,7 +628,7 @@ async def _named_nics(
 
 
 async def _networks(
-    db: Connection, service: Service, call: Call, ids: list[str]
+    db: Connection, service: Service, call: ApiRequest, ids: list[str]
 ) -> dict[str, Network]:
     for one in ids:
         if not UUID.fullmatch(one):
@@ -644,7 +652,7 @@ async def _networks(
 async def port_row(
     db: Connection,
     service: Service,
-    call: Call,
+    call: ApiRequest,
     port_id: str,
     project_id: str,
     *,
@@ -669,7 +677,7 @@ async def port_row(
     return nic_row(service, port.network_id, **known, made=False, tag=tag)
 
 
-async def default_network(service: Service, call: Call) -> str:
+async def default_network(service: Service, call: ApiRequest) -> str:
     """A network of the project's own, made if need be (`auto`). Raises Fault 400."""
     path = f"/network/v2.0/auto-allocated-topology/{call.identity.project_id}"
     status, body = await service.apps.ask(call, "GET", path)
@@ -709,7 +717,7 @@ def password(service: Service) -> str:
 async def queued_image(
     db: Connection,
     service: Service,
-    call: Call,
+    call: ApiRequest,
     server: Row,
     name: str,
     metadata: dict[str, str],

@@ -7,7 +7,7 @@ from typing import NamedTuple
 import sqlalchemy as sa
 
 from computed import states
-from computed.api.schemas import truth
+from computed.api.schemas import as_bool
 from computed.contract import ABSENT, STOPPED
 from computed.create import request as create_request
 from computed.create.request import Nics
@@ -18,7 +18,7 @@ from computed.scheduler import select_host
 from computed.service import Service
 from computed.tables import flavor as flavor_tables
 from computed.tables import host as host_tables
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.errors import Conflict, NotFound, Refused
 from core.sql import rows
@@ -33,7 +33,7 @@ ZERO_DISK = (
 )
 
 
-class Wanted(NamedTuple):
+class CreateRequest(NamedTuple):
     """What a request asks for, looked up and checked."""
 
     given: Row
@@ -61,7 +61,7 @@ def counts_of(given: Row) -> tuple[int, int]:
     return least, most
 
 
-async def zone_of(db: Connection, call: Call, given: Row) -> tuple[str, str]:
+async def zone_of(db: Connection, call: ApiRequest, given: Row) -> tuple[str, str]:
     """Zone and host asked for (`zone:host` is an administrator's way). Raises Fault 400, 403."""
     zone, _, rest = str(given.get("availability_zone") or "").partition(":")
     host = rest.partition(":")[0] or rest.partition(":")[2]
@@ -74,26 +74,26 @@ async def zone_of(db: Connection, call: Call, given: Row) -> tuple[str, str]:
         if host:
             raise bad_request("A host is named twice.")
         host = str(named)
-        if await hosts.named(db, host) is None:
+        if await hosts.get_by_name(db, host) is None:
             raise bad_request(f"Compute host {host[:80]} could not be found.")
     if zone and zone not in await hosts.zones(db):
         raise bad_request("The requested availability zone is not available")
     return zone, host
 
 
-async def keypair_of(db: Connection, call: Call, name: str | None) -> Row | None:
+async def keypair_of(db: Connection, call: ApiRequest, name: str | None) -> Row | None:
     """The caller's key pair. Raises Fault 400."""
     if name is None:
         return None
     table = flavor_tables.keypair
     same = (table.c.user_id == call.identity.user_id, table.c.name == name)
-    row = await rows.first(db, sa.select(table).where(*same))
+    row = await rows.fetch_one(db, sa.select(table).where(*same))
     if row is None:
         raise bad_request("Invalid key_name provided.")
     return row
 
 
-async def group_of(db: Connection, call: Call, hints: Row, more: int) -> Row | None:
+async def group_of(db: Connection, call: ApiRequest, hints: Row, more: int) -> Row | None:
     """The server group that a hint names, which so many more join. Raises Fault 400, 403."""
     group_id = hints.get("group")
     if not group_id:
@@ -109,7 +109,9 @@ async def group_of(db: Connection, call: Call, hints: Row, more: int) -> Row | N
     return row
 
 
-async def look_up(service: Service, call: Call, given: Row, hints: Row) -> Wanted:
+async def resolve_request(
+    service: Service, call: ApiRequest, given: Row, hints: Row
+) -> CreateRequest:
     """All that a request names. Raises Fault 400, 403, 409."""
     async with service.database.read() as db:
         wanted = await _look_up(db, service, call, given, hints)
@@ -119,7 +121,9 @@ async def look_up(service: Service, call: Call, given: Row, hints: Row) -> Wante
     return wanted
 
 
-async def _look_up(db: Connection, service: Service, call: Call, given: Row, hints: Row) -> Wanted:
+async def _look_up(
+    db: Connection, service: Service, call: ApiRequest, given: Row, hints: Row
+) -> CreateRequest:
     image = None
     least, most = counts_of(given)
     if given.get("imageRef"):
@@ -130,7 +134,7 @@ async def _look_up(db: Connection, service: Service, call: Call, given: Row, hin
         dict.fromkeys(one.get("name", "default") for one in given.get("security_groups") or ())
     )
     groups = groups or ["default"]
-    origin = await create_request.origin_of(db, service, call, given, image)
+    origin = await create_request.boot_image_metadata(db, service, call, given, image)
     if origin.get("min_ram", 0) > flavor["ram_mb"]:
         raise bad_request("Flavor's memory is too small for requested image.")
     disks = await create_request.disks_of(
@@ -146,10 +150,14 @@ async def _look_up(db: Connection, service: Service, call: Call, given: Row, hin
         raise bad_request("Cannot attach one or more volumes to multiple instances")
     if most > 1 and any(row["port_id"] or row["asked"].get("address") for row in nics.rows):
         raise bad_request("Unable to launch multiple instances with a single configured port ID.")
-    return Wanted(given, flavor, image, origin, disks, nics, groups, zone, host, hints, least, most)
+    return CreateRequest(
+        given, flavor, image, origin, disks, nics, groups, zone, host, hints, least, most
+    )
 
 
-async def create(db: Connection, service: Service, call: Call, wanted: Wanted) -> list[Row]:
+async def create(
+    db: Connection, service: Service, call: ApiRequest, wanted: CreateRequest
+) -> list[Row]:
     """Write the servers. Raises Fault 400, 403 (quota), in which case nothing is written."""
     given, identity = wanted.given, call.identity
     flavor = await flavors.get(db, wanted.flavor["id"])
@@ -179,7 +187,7 @@ async def create(db: Connection, service: Service, call: Call, wanted: Wanted) -
             "reservation_id": reservation_id,
             "group_id": group["id"] if group else None,
         }
-        found.append(await _begin(db, service, call, row, wanted))
+        found.append(await _insert_server(db, service, call, row, wanted))
     return found
 
 
@@ -199,13 +207,13 @@ async def check_items(db: Connection, project_id: str, given: Row) -> None:
             await quotas.check_items(db, project_id, name, count)
 
 
-def own_image(wanted: Wanted) -> str:
+def root_image_id(wanted: CreateRequest) -> str:
     """The image of a server's own disk; empty when it boots from a volume, whatever that was made of. Pure."""
     return wanted.image.id if wanted.image and wanted.disks[0]["hidden"] else ""
 
 
 def server_row(
-    service: Service, call: Call, wanted: Wanted, *, name: str, keypair: Row | None
+    service: Service, call: ApiRequest, wanted: CreateRequest, *, name: str, keypair: Row | None
 ) -> Row:
     """A server that is about to be built."""
     given, identity, now_us = wanted.given, call.identity, service.now_us()
@@ -229,7 +237,7 @@ def server_row(
         "seen": {"disks": [], "interfaces": []},
         "seen_fault": "",
         "seen_vnc": 0,
-        "image_id": own_image(wanted),
+        "image_id": root_image_id(wanted),
         "image": wanted.origin,
         "flavor": flavors.frozen(wanted.flavor),
         "flavor_id": wanted.flavor["id"],
@@ -238,7 +246,7 @@ def server_row(
         "key_name": keypair["name"] if keypair else None,
         "key_data": keypair["public_key"] if keypair else None,
         "user_data": given.get("user_data") or None,
-        "config_drive": truth(given.get("config_drive", False)),
+        "config_drive": as_bool(given.get("config_drive", False)),
         "files": {one["path"]: one.get("contents", "") for one in given.get("personality") or ()},
         "availability_zone": wanted.zone,
         "pinned_zone": wanted.zone or None,
@@ -266,18 +274,20 @@ def server_row(
     }
 
 
-async def _begin(db: Connection, service: Service, call: Call, row: Row, wanted: Wanted) -> Row:
+async def _insert_server(
+    db: Connection, service: Service, call: ApiRequest, row: Row, wanted: CreateRequest
+) -> Row:
     """Write one server with its disks and interfaces; place it, or say why it cannot be."""
     await rows.insert(db, servers.TABLE, row)
     for table, asked in ((servers.DISKS, wanted.disks), (servers.NICS, wanted.nics.rows)):
         own = {"server_id": row["id"]}
         fresh = [{**create_request.plain(one), "id": service.new_id(), **own} for one in asked]
         await rows.insert_all(db, table, fresh)
-    action_id = await servers.note(
+    action_id = await servers.record_action_start(
         db, service, call, row["id"], "create", event="compute__do_build_and_run_instance"
     )
-    ask = await select_host.ask_of(db, row, host=wanted.host)
-    verdict = await select_host.place(db, service, row, ask)
+    ask = await select_host.build_request_spec(db, row, host=wanted.host)
+    verdict = await select_host.select_and_claim(db, service, row, ask)
     why, changes = "", Row()
     if verdict.host is None:
         why = verdict.summary()
@@ -291,7 +301,7 @@ async def _begin(db: Connection, service: Service, call: Call, row: Row, wanted:
             "task_state": None,
             "fault": fault_of(service, why),
         }
-        await servers.conclude(db, service, action_id, host=None, error=why)
+        await servers.record_action_finish(db, service, action_id, host=None, error=why)
         await claims.release(db, service, row["id"])
         # nothing was made for it, and nothing of the caller's may stay bound to it
         await drop_parts(db, row["id"])

@@ -22,7 +22,7 @@ async def of(db: Connection, consumer_id: str) -> dict[str, dict[str, int]]:
     """What a consumer has claimed."""
     found: dict[str, dict[str, int]] = {}
     table = tables.allocation
-    for row in await rows.rows(db, sa.select(table).where(table.c.consumer_id == consumer_id)):
+    for row in await rows.fetch_all(db, sa.select(table).where(table.c.consumer_id == consumer_id)):
         found.setdefault(row["provider_id"], {})[row["resource_class"]] = row["used"]
     return found
 

@@ -8,12 +8,12 @@ from urllib.parse import quote
 
 import msgspec
 
-from computed.access import allowed
+from computed.access import get_authorized_server
 from computed.contract import SCREEN, SERIAL
 from computed.db import servers
 from computed.service import Service
 from computed.tables import server as tables
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict
 from core.errors import NotFound, Unavailable
 from core.sql import rows
@@ -53,11 +53,11 @@ def kind_of(protocol: str, name: str) -> str:
     return kind
 
 
-async def open_console(service: Service, call: Call, protocol: str, name: str) -> str:
+async def open_console(service: Service, call: ApiRequest, protocol: str, name: str) -> str:
     """A URL that opens a console of the server in the path. Raises Fault 400, 404, 409."""
     kind = kind_of(protocol, name)
     async with service.database.read() as db:
-        row = await allowed(db, call)
+        row = await get_authorized_server(db, call)
         if row["vm_state"] != "active" or not row["host"]:
             raise conflict("Instance not yet ready")
     token = PREFIX + base64.urlsafe_b64encode(service.env.random_bytes(TOKEN_BYTES)).decode()

@@ -10,7 +10,7 @@ import sqlalchemy as sa
 
 from computed.contract import Capacity
 from computed.scheduler import filters
-from computed.scheduler.filters import Ask, HostView, Stock
+from computed.scheduler.filters import HostView, Inventory, RequestSpec
 from computed.service import DOWN_AFTER_US, ZONE, Service
 from computed.tables import host as tables
 from computed.tables import provider as providers
@@ -37,14 +37,14 @@ def heartbeat_age_us(service: Service, heartbeat_us: int) -> int:
     return service.database.outages.heartbeat_age_us(heartbeat_us, service.now_us())
 
 
-async def named(db: Connection, name: str) -> Row | None:
+async def get_by_name(db: Connection, name: str) -> Row | None:
     """A host by name."""
-    return await rows.first(db, sa.select(TABLE).where(TABLE.c.name == name))
+    return await rows.fetch_one(db, sa.select(TABLE).where(TABLE.c.name == name))
 
 
 async def get(db: Connection, name: str) -> Row:
     """The same. Raises NotFound."""
-    row = await named(db, name)
+    row = await get_by_name(db, name)
     if row is None:
         raise NotFound("NoHost", f"Compute host {name[:80]} could not be found.")
     return row
@@ -52,13 +52,13 @@ async def get(db: Connection, name: str) -> Row:
 
 async def everyone(db: Connection) -> list[Row]:
     """All hosts, in the order in which they came."""
-    return await rows.rows(db, sa.select(TABLE).order_by(TABLE.c.number))
+    return await rows.fetch_all(db, sa.select(TABLE).order_by(TABLE.c.number))
 
 
 async def signs(db: Connection) -> list[Row]:
     """As much of all hosts as tells whether they are up; what they can do is long."""
     columns = TABLE.c.name, TABLE.c.forced_down, TABLE.c.seen_us, TABLE.c.disabled
-    return await rows.rows(db, sa.select(*columns))
+    return await rows.fetch_all(db, sa.select(*columns))
 
 
 async def next_number(db: Connection, table: sa.Table) -> int:
@@ -67,20 +67,22 @@ async def next_number(db: Connection, table: sa.Table) -> int:
     return int(found or 0) + 1
 
 
-def inventory_of(capacity: Capacity) -> dict[str, Stock]:
+def inventory_of(capacity: Capacity) -> dict[str, Inventory]:
     """What a host's capacity is in terms of Placement."""
     reserved = min(RESERVED_MB, capacity.memory_mb // 8)
     return {
-        filters.VCPU: Stock(capacity.vcpus, 0, 0, CPU_RATIO, capacity.vcpus),
-        filters.MEMORY_MB: Stock(capacity.memory_mb, 0, reserved, RAM_RATIO, capacity.memory_mb),
-        filters.DISK_GB: Stock(capacity.disk_gb, 0, 0, 1.0, max(1, capacity.disk_gb)),
+        filters.VCPU: Inventory(capacity.vcpus, 0, 0, CPU_RATIO, capacity.vcpus),
+        filters.MEMORY_MB: Inventory(
+            capacity.memory_mb, 0, reserved, RAM_RATIO, capacity.memory_mb
+        ),
+        filters.DISK_GB: Inventory(capacity.disk_gb, 0, 0, 1.0, max(1, capacity.disk_gb)),
     }
 
 
-async def hear(db: Connection, service: Service, name: str, capacity: Capacity) -> Row:
+async def record_heartbeat(db: Connection, service: Service, name: str, capacity: Capacity) -> Row:
     """What a host says of itself; a new name becomes a host, with a resource provider of the same id."""
     now_us = service.now_us()
-    row = await named(db, name)
+    row = await get_by_name(db, name)
     told = msgspec.to_builtins(capacity)
     told["traits"] = list(told["traits"])
     changes = {"seen_us": now_us, "capacity": told}
@@ -129,7 +131,7 @@ async def _provide(db: Connection, service: Service, row: Row, capacity: Capacit
         await rows.update(db, table, row["id"], changes)
     held = {
         one["resource_class"]: one
-        for one in await rows.matching(db, providers.inventory, provider_id=row["id"])
+        for one in await rows.filter_by(db, providers.inventory, provider_id=row["id"])
     }
     for name, stock in inventory_of(capacity).items():
         if stock.total <= 0:
@@ -153,7 +155,9 @@ async def _provide(db: Connection, service: Service, row: Row, capacity: Capacit
     traits = providers.provider_trait
     have = {
         one["trait"]
-        for one in await rows.rows(db, sa.select(traits).where(traits.c.provider_id == row["id"]))
+        for one in await rows.fetch_all(
+            db, sa.select(traits).where(traits.c.provider_id == row["id"])
+        )
     }
     for trait in sorted(set(capacity.traits) - have):
         await rows.insert(db, traits, {"provider_id": row["id"], "trait": trait})
@@ -161,7 +165,7 @@ async def _provide(db: Connection, service: Service, row: Row, capacity: Capacit
 
 async def aggregates(db: Connection) -> list[Row]:
     """All aggregates."""
-    return await rows.rows(db, sa.select(AGGREGATES).order_by(AGGREGATES.c.number))
+    return await rows.fetch_all(db, sa.select(AGGREGATES).order_by(AGGREGATES.c.number))
 
 
 def zone_of(found: list[Row], name: str) -> str:
@@ -181,7 +185,7 @@ async def zones(db: Connection) -> dict[str, list[Row]]:
     return found
 
 
-async def views(db: Connection, service: Service, ask: Ask) -> list[HostView]:
+async def views(db: Connection, service: Service, ask: RequestSpec) -> list[HostView]:
     """All hosts, as the scheduler sees them for one server.
 
     Every request that makes a server waits for this, so one row is read for each host, and what only some servers
@@ -209,8 +213,10 @@ async def views(db: Connection, service: Service, ask: Ask) -> list[HostView]:
             not forced_down and outages.heartbeat_age_us(seen_us, now_us) < DOWN_AFTER_US,
             not disabled,
             {
-                filters.VCPU: Stock(*sizes[:5]) if sizes[0] is not None else filters.NOTHING,
-                filters.MEMORY_MB: Stock(*sizes[5:]) if sizes[5] is not None else filters.NOTHING,
+                filters.VCPU: Inventory(*sizes[:5]) if sizes[0] is not None else filters.NOTHING,
+                filters.MEMORY_MB: Inventory(*sizes[5:])
+                if sizes[5] is not None
+                else filters.NOTHING,
             },
             frozenset(traits[host_id]) if host_id in traits else none,
             tuple(by_host.get(name, ())),
@@ -249,7 +255,7 @@ SIGHT = _sight()
 async def usage(db: Connection, host_id: str) -> dict[str, Any]:
     """Inventories of one host by class: (total, used)."""
     table = providers.inventory
-    found = await rows.rows(db, sa.select(table).where(table.c.provider_id == host_id))
+    found = await rows.fetch_all(db, sa.select(table).where(table.c.provider_id == host_id))
     return {row["resource_class"]: row for row in found}
 
 

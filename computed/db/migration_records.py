@@ -7,7 +7,7 @@ import sqlalchemy as sa
 from computed.db import hosts
 from computed.service import Service
 from computed.tables import host as tables
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -16,7 +16,7 @@ TABLE = tables.migration
 
 
 async def add(
-    db: Connection, service: Service, call: Call, server: Row, name: str, columns: Row
+    db: Connection, service: Service, call: ApiRequest, server: Row, name: str, columns: Row
 ) -> None:
     """Record that a move begins; `columns` say kind, target and flavors."""
     now_us = service.now_us()
@@ -43,4 +43,4 @@ async def change(db: Connection, service: Service, name: str, status: str) -> No
 async def finished_of(db: Connection, server_id: str) -> Row | None:
     """The move of a server that waits to be confirmed or reverted."""
     same = (TABLE.c.server_id == server_id, TABLE.c.status == "finished")
-    return await rows.first(db, sa.select(TABLE).where(*same).order_by(TABLE.c.number.desc()))
+    return await rows.fetch_one(db, sa.select(TABLE).where(*same).order_by(TABLE.c.number.desc()))

@@ -34,7 +34,7 @@ TABLE, CLASSES = tables.quota, tables.quota_class
 
 async def defaults(db: Connection, name: str = DEFAULT_CLASS) -> dict[str, int]:
     """Limits of a project that has none of its own."""
-    found = await rows.among(db, CLASSES, "name", [name])
+    found = await rows.filter_in(db, CLASSES, "name", [name])
     set_ones = {row["resource"]: row["hard_limit"] for row in found}
     return {key: set_ones.get(key, value) for key, value in (DEFAULTS | OLD).items()}
 
@@ -43,7 +43,7 @@ async def limits_of(db: Connection, project_id: str, user_id: str = "") -> dict[
     """A project's limits, or those of a user in it."""
     found = await defaults(db)
     same = (TABLE.c.project_id == project_id, TABLE.c.user_id.in_(["", user_id]))
-    held = await rows.rows(db, sa.select(TABLE).where(*same).order_by(TABLE.c.user_id))
+    held = await rows.fetch_all(db, sa.select(TABLE).where(*same).order_by(TABLE.c.user_id))
     for row in held:
         found[row["resource"]] = row["hard_limit"]
     return found
@@ -57,7 +57,7 @@ async def used_by(db: Connection, project_id: str, user_id: str = "") -> dict[st
         where.append(table.c.user_id == user_id)
     resize = (jobs.c.subject_id == table.c.id) & (jobs.c.kind == "server.resize")
     sizes = sa.select(table.c.flavor, table.c.old_flavor, jobs.c.parameters)
-    found = await rows.rows(db, sizes.select_from(table.outerjoin(jobs, resize)).where(*where))
+    found = await rows.fetch_all(db, sizes.select_from(table.outerjoin(jobs, resize)).where(*where))
     groups = tables.server_group
     return {
         "instances": len(found),

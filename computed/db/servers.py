@@ -14,7 +14,7 @@ from computed.service import Service
 from computed.states import refusal_of
 from computed.tables import server as tables
 from computed.tables import work as work_tables
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.fault import conflict
 from core.jobs.queue import Job, JobQueue, Requester
@@ -45,7 +45,7 @@ async def get(db: Connection, server_id: str) -> Row:
 
 async def disks_of(db: Connection, *server_ids: str) -> list[Row]:
     """Their disks, in order."""
-    return await rows.among(db, DISKS, "server_id", server_ids, "position", "created_us")
+    return await rows.filter_in(db, DISKS, "server_id", server_ids, "position", "created_us")
 
 
 async def leaving_disks(db: Connection, server_id: str) -> set[str]:
@@ -53,13 +53,13 @@ async def leaving_disks(db: Connection, server_id: str) -> set[str]:
     table = JOBS.table
     kinds = table.c.kind.in_(("disk.detach", "disk.drop"))
     found = sa.select(table.c.parameters).where(table.c.subject_id == server_id, kinds)
-    asked = [row["parameters"] for row in await rows.rows(db, found)]
+    asked = [row["parameters"] for row in await rows.fetch_all(db, found)]
     return {str(one.get("part_id") or one.get("disk_id")) for one in asked}
 
 
 async def nics_of(db: Connection, *server_ids: str) -> list[Row]:
     """Their interfaces, in order."""
-    return await rows.among(db, NICS, "server_id", server_ids, "position", "created_us")
+    return await rows.filter_in(db, NICS, "server_id", server_ids, "position", "created_us")
 
 
 async def interfaces_of(db: Connection, service: Service, *server_ids: str) -> list[Row]:
@@ -71,7 +71,7 @@ async def interfaces_of(db: Connection, service: Service, *server_ids: str) -> l
     return found
 
 
-def tell_host(db: Connection, service: Service, host: str | None) -> None:
+def notify_host(db: Connection, service: Service, host: str | None) -> None:
     """Have a host look, once this is committed, at what it is to have."""
     after_commit(db, f"host {host}", partial(service.wanted.wake, host))
 
@@ -83,10 +83,10 @@ async def change(db: Connection, service: Service, server_id: str, **columns: An
     changes = {**columns, "updated_us": service.now_us()}
     update = sa.update(TABLE).where(TABLE.c.id == server_id).values(changes)
     host = (await db.execute(update.returning(TABLE.c.host))).scalar_one_or_none()
-    tell_host(db, service, host)
+    notify_host(db, service, host)
 
 
-def wish(row: Row, power: str, order: str = "", argument: str = "") -> Row:
+def power_request_columns(row: Row, power: str, order: str = "", argument: str = "") -> Row:
     """Columns that make a host bring a server to a power state, by an order if it has to happen anew. Pure."""
     columns: Row = {"power": power}
     # a host remembers what it has carried out, also when this database was put back to an older copy
@@ -107,7 +107,7 @@ def check(row: Row, action: str) -> None:
         raise refused
 
 
-def check_unlocked(call: Call, row: Row) -> None:
+def check_unlocked(call: ApiRequest, row: Row) -> None:
     """Raises Fault 409 for a server that somebody has locked, unless the caller may override it."""
     if row["locked"] and not call.may("os_compute_api:os-lock-server:unlock:unlock_override"):
         raise conflict(f"Instance {row['id']} is locked")
@@ -124,7 +124,7 @@ def check_placed(row: Row) -> None:
         raise conflict(f"Instance {row['id']} is not ready")
 
 
-async def note(
+async def record_action_start(
     db: Connection,
     service: Service,
     call: RequestContext,
@@ -169,7 +169,7 @@ def begun(event: str, now_us: int) -> Row:
     }
 
 
-async def conclude(
+async def record_action_finish(
     db: Connection, service: Service, action_id: str, *, host: str | None, error: str = ""
 ) -> None:
     """Record how an action ended."""
@@ -226,7 +226,7 @@ async def add_job(
     )
 
 
-async def follow(
+async def add_followup_job(
     db: Connection, service: Service, before: Row, kind: str, **parameters: Any
 ) -> None:
     """Add another job for whom another row of work was."""
@@ -238,7 +238,7 @@ async def follow(
     )
 
 
-class Doing(NamedTuple):
+class ActionStart(NamedTuple):
     """What is begun: the action as it is recorded, the work that ends it, and what it is called meanwhile."""
 
     action: str
@@ -252,7 +252,7 @@ async def begin(
     service: Service,
     call: RequestContext,
     row: Row,
-    doing: Doing,
+    doing: ActionStart,
     columns: Row | None = None,
     **parameters: Any,
 ) -> None:
@@ -261,7 +261,7 @@ async def begin(
     It may have to wait for the guest to power itself off: one that may take longer than others has that time beside the action's own.
     """
     event = f"compute_{doing.action.replace('-', '_')}"
-    action_id = await note(db, service, call, row["id"], doing.action, event=event)
+    action_id = await record_action_start(db, service, call, row["id"], doing.action, event=event)
     await change(db, service, row["id"], task_state=doing.task, **(columns or {}))
     parameters |= {"action_id": action_id, "task": doing.task, "was": row["vm_state"]}
     deadline_s = doing.deadline_s + max(0, image_properties.stop_s(row) - image_properties.STOP_S)
@@ -271,12 +271,12 @@ async def begin(
 async def of_host(db: Connection, name: str) -> list[Row]:
     """Servers that are on a host."""
     found = sa.select(TABLE).where(TABLE.c.host == name, TABLE.c.deleted_us == 0)
-    return await rows.rows(db, found.order_by(TABLE.c.number))
+    return await rows.fetch_all(db, found.order_by(TABLE.c.number))
 
 
 async def project_of(db: Connection, ids: Sequence[str]) -> dict[str, str]:
     """Projects of servers, by id."""
-    found = await rows.rows(
+    found = await rows.fetch_all(
         db, sa.select(TABLE.c.id, TABLE.c.project_id).where(TABLE.c.id.in_(ids))
     )
     return {row["id"]: row["project_id"] for row in found}

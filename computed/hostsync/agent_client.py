@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 from computed.agent.console_relay import WAIT_S
 from computed.contract import FREEZE_TIMEOUT_S, THAW_TIMEOUT_S
-from computed.fault import said
+from computed.fault import error_message
 from core.api.client import Reply
 from core.env import Env
 from core.errors import Conflict, NotFound, Refused, Unavailable
@@ -25,7 +25,7 @@ def check(reply: Reply, what: str) -> Any:
     """The JSON of a success. Raises the error that the status stands for."""
     if reply.status < 300:
         return reply.json()
-    message = f"{what}: {said(reply.json(), f'status {reply.status}')}"
+    message = f"{what}: {error_message(reply.json(), f'status {reply.status}')}"
     if reply.status == 404:
         raise NotFound("NotFound", message)
     if reply.status == 409:

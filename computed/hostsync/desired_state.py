@@ -12,7 +12,16 @@ from collections.abc import Mapping
 
 import msgspec
 
-from computed.contract import ABSENT, STOPPED, Disk, Domain, HostWanted, Interface, Order, Wanted
+from computed.contract import (
+    ABSENT,
+    STOPPED,
+    DesiredHostState,
+    DesiredServer,
+    Disk,
+    Domain,
+    Interface,
+    Order,
+)
 from computed.db import servers
 from computed.guest import drive_secrets, image_properties, metadata
 from computed.guest.metadata import Facts
@@ -115,18 +124,18 @@ def lacks_root(facts: Facts) -> bool:
     )
 
 
-def wanted_of(facts: Facts) -> Wanted:
+def desired_server(facts: Facts) -> DesiredServer:
     """What one server should be on its host. Pure."""
     server = facts.server
     if not server["present"]:
-        return Wanted(server["id"], None, ABSENT)
+        return DesiredServer(server["id"], None, ABSENT)
     if lacks_root(facts):  # a machine that has found no disk does not look again
-        return Wanted(server["id"], domain_of(facts), STOPPED, stop_s=0)
+        return DesiredServer(server["id"], domain_of(facts), STOPPED, stop_s=0)
     orders = tuple(
         Order(one["id"], one["kind"], one.get("argument", "")) for one in server["orders"]
     )
     hard = server["vm_state"] in {"rescued", "error"} or server["task_state"] == "rescuing"
-    return Wanted(
+    return DesiredServer(
         server["id"],
         domain_of(facts),
         server["power"],
@@ -135,7 +144,7 @@ def wanted_of(facts: Facts) -> Wanted:
     )
 
 
-async def of_host(db: Connection, service: Service, host: str) -> HostWanted:
+async def of_host(db: Connection, service: Service, host: str) -> DesiredHostState:
     """All servers of a host. One that cannot be told keeps the others from nothing, and stays as it is."""
     found = await servers.of_host(db, host)
     ids = [row["id"] for row in found]
@@ -150,28 +159,28 @@ async def of_host(db: Connection, service: Service, host: str) -> HostWanted:
     drives = [nic for row in found if row["config_drive"] for nic in nics.get(row["id"], ())]
     addresses = await devices.addresses_of(db, service, drives) if drives else {}
     known = await sent_state.of_host(db, host)
-    wanted: list[Wanted] = []
+    wanted: list[DesiredServer] = []
     for row in found:
         row["drive_secrets"] = drive_secrets.decrypt(service, row)
         facts = Facts(row, disks.get(row["id"], []), nics.get(row["id"], []), addresses)
         try:
-            wanted.append(wanted_of(facts))
+            wanted.append(desired_server(facts))
         except Exception:
             log.exception("host %s is not told of server %s", host, row["id"])
             known.pop(row["id"], None)  # or it would be removed
     told_of = sent_state.with_removals(wanted, known)
     version = hashlib.sha256(msgspec.json.encode(told_of)).hexdigest()[:32]
     done = {row["id"]: row["seen_order"] for row in found}
-    return HostWanted(version, host, tuple(still_open(one, done) for one in told_of))
+    return DesiredHostState(version, host, tuple(still_open(one, done) for one in told_of))
 
 
-def still_open(wanted: Wanted, done: Mapping[str, int]) -> Wanted:
+def still_open(wanted: DesiredServer, done: Mapping[str, int]) -> DesiredServer:
     """The same without orders that were carried out: a host that has lost its memory would do them again. Pure."""
     left = tuple(one for one in wanted.orders if one.id > done.get(wanted.server_id, 0))
     return wanted if left == wanted.orders else msgspec.structs.replace(wanted, orders=left)
 
 
-async def tell(service: Service, host: str) -> HostWanted:
+async def tell(service: Service, host: str) -> DesiredHostState:
     """The same for the host itself: what it hears of for the first time is remembered before."""
     async with service.database.read() as db:
         found = await of_host(db, service, host)

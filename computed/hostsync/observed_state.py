@@ -43,7 +43,7 @@ def turned_off(row: Row) -> Row:
 
 async def hear(db: Connection, service: Service, host: str, report: HostReport) -> None:
     """Take a report. Whoever waits for what it says of a server hears of it."""
-    known = await hosts.hear(db, service, host, report.capacity)
+    known = await hosts.record_heartbeat(db, service, host, report.capacity)
     seen = {one.server_id: one for one in report.servers}
     held = await servers.of_host(db, host)
     await _account(db, service, known, report, {row["id"] for row in held})
@@ -58,7 +58,9 @@ async def hear(db: Connection, service: Service, host: str, report: HostReport) 
         after = turned_off(row)
         if after:
             await servers.change(db, service, row["id"], **after)
-    await devices.heard(db, service, host, {name for one in report.servers for name in one.disks})
+    await devices.record_attached(
+        db, service, host, {name for one in report.servers for name in one.disks}
+    )
 
 
 async def _account(
@@ -84,7 +86,7 @@ def _is_settled(host: Row, report: HostReport) -> bool:
 
 async def is_due(db: Connection, service: Service, host: str, report: HostReport) -> bool:
     """Whether a report has to be written at all: something is new, or the last one is seconds ago."""
-    row = await hosts.named(db, host)
+    row = await hosts.get_by_name(db, host)
     if row is None or service.now_us() - row["seen_us"] > SEEN_EVERY_US:
         return True
     if _is_settled(row, report):

@@ -10,7 +10,7 @@ from collections.abc import Mapping, Sequence
 
 import msgspec
 
-from computed.contract import ABSENT, HostReport, HostWanted, Wanted
+from computed.contract import ABSENT, DesiredHostState, DesiredServer, HostReport
 from computed.service import Service
 from computed.tables import host as tables
 from core.sql import rows
@@ -22,11 +22,11 @@ Told = Mapping[str, set[str]]  # attachments and ports, by server
 
 async def of_host(db: Connection, host: str) -> dict[str, set[str]]:
     """What a host was told to have and has not said to be gone."""
-    found = await rows.matching(db, TABLE, host=host)
+    found = await rows.filter_by(db, TABLE, host=host)
     return {row["server_id"]: set(row["devices"]) for row in found}
 
 
-def with_removals(wanted: Sequence[Wanted], told: Told) -> tuple[Wanted, ...]:
+def with_removals(wanted: Sequence[DesiredServer], told: Told) -> tuple[DesiredServer, ...]:
     """The same, and the order to remove what it does not name any more. Pure."""
     named = {one.server_id for one in wanted}
     kept = [
@@ -35,10 +35,10 @@ def with_removals(wanted: Sequence[Wanted], told: Told) -> tuple[Wanted, ...]:
         else one
         for one in wanted
     ]
-    return (*kept, *(Wanted(name, None, ABSENT) for name in sorted(told.keys() - named)))
+    return (*kept, *(DesiredServer(name, None, ABSENT) for name in sorted(told.keys() - named)))
 
 
-def _news(wanted: HostWanted, told: Told) -> list[Wanted]:
+def _news(wanted: DesiredHostState, told: Told) -> list[DesiredServer]:
     return [
         one
         for one in wanted.servers
@@ -46,12 +46,12 @@ def _news(wanted: HostWanted, told: Told) -> list[Wanted]:
     ]
 
 
-async def is_new(db: Connection, wanted: HostWanted) -> bool:
+async def is_new(db: Connection, wanted: DesiredHostState) -> bool:
     """Whether a host would hear of something for the first time."""
     return bool(_news(wanted, await of_host(db, wanted.host)))
 
 
-async def remember(db: Connection, service: Service, wanted: HostWanted) -> None:
+async def remember(db: Connection, service: Service, wanted: DesiredHostState) -> None:
     """Before a host hears of it."""
     told = await of_host(db, wanted.host)
     for one in _news(wanted, told):
@@ -66,7 +66,7 @@ async def remember(db: Connection, service: Service, wanted: HostWanted) -> None
     await rows.update_where(db, tables.host, {"version": ""}, tables.host.c.name == wanted.host)
 
 
-async def forget(db: Connection, wanted: HostWanted, report: HostReport) -> None:
+async def forget(db: Connection, wanted: DesiredHostState, report: HostReport) -> None:
     """What is gone from a host that has nothing left to do of what is wanted now."""
     asked = {one.server_id: one for one in wanted.servers}
     there = {
@@ -74,7 +74,7 @@ async def forget(db: Connection, wanted: HostWanted, report: HostReport) -> None
         for one in report.servers
         if one.power != ABSENT
     }
-    for row in await rows.matching(db, TABLE, host=wanted.host):
+    for row in await rows.filter_by(db, TABLE, host=wanted.host):
         name, devices = row["server_id"], set(row["devices"])
         one = asked.get(name)
         if name not in there and (one is None or one.domain is None):

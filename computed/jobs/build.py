@@ -23,7 +23,7 @@ async def build(service: Service, work: Row) -> Finish:
         await claim_late(job)
 
         async def start(db: Connection) -> None:
-            wish = servers.wish(await servers.get(db, row["id"]), RUNNING, "start")
+            wish = servers.power_request_columns(await servers.get(db, row["id"]), RUNNING, "start")
             await servers.change(
                 db, service, row["id"], present=True, task_state="spawning", **wish
             )
@@ -68,10 +68,10 @@ async def on_failure(service: Service, db: Connection, work: Row, reason: str) -
         power=STOPPED,
         orders=[],
     )
-    await servers.follow(db, service, work, "server.scrub")
+    await servers.add_followup_job(db, service, work, "server.scrub")
 
 
-async def scrub(service: Service, work: Row) -> Finish:
+async def clean_up_failed_build(service: Service, work: Row) -> Finish:
     """Take back what a server that could not be built has of others, and its claims."""
     job = ServerJob(service, work)
     row = await job.server()
@@ -82,7 +82,7 @@ async def scrub(service: Service, work: Row) -> Finish:
     async def finish(db: Connection) -> None:
         now = await rows.by_id(db, servers.TABLE, job.server_id)
         if now is not None and not servers.is_built(now):
-            await devices.give_back(db, service, now, at_end=False)
+            await devices.release_all(db, service, now, at_end=False)
             await claims.release(db, service, job.server_id)
             await servers.change(db, service, job.server_id, host=None)
 
@@ -104,14 +104,14 @@ async def delete(service: Service, work: Row) -> Finish:
 async def end(db: Connection, service: Service, row: Row, action_id: str) -> None:
     """A server that no host has any more is deleted, and all that it had of others given back."""
     now_us = service.now_us()
-    await devices.give_back(db, service, row, at_end=True)
+    await devices.release_all(db, service, row, at_end=True)
     if row["hints"].get("shelved_image"):
         await service.images.delete(db, row["hints"]["shelved_image"])
     await rows.delete(db, servers.FIRMWARE, servers.FIRMWARE.c.id == row["id"])
     await claims.release(db, service, row["id"])
-    for moved in await rows.matching(db, tables.migration, server_id=row["id"]):
+    for moved in await rows.filter_by(db, tables.migration, server_id=row["id"]):
         await claims.release(db, service, moved["id"])
-    await servers.conclude(db, service, action_id, host=row["host"])
+    await servers.record_action_finish(db, service, action_id, host=row["host"])
     await servers.change(
         db,
         service,
@@ -133,7 +133,9 @@ async def end(db: Connection, service: Service, row: Row, action_id: str) -> Non
 async def on_delete_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """It stays, in error, and may be deleted again."""
     job = ServerJob(service, work)
-    await servers.conclude(db, service, job.asked.get("action_id", ""), host=None, error=reason)
+    await servers.record_action_finish(
+        db, service, job.asked.get("action_id", ""), host=None, error=reason
+    )
     await servers.change(
         db,
         service,
@@ -146,6 +148,6 @@ async def on_delete_failure(service: Service, db: Connection, work: Row, reason:
 
 HANDLERS = {
     "server.build": JobHandler(build, on_failure),
-    "server.scrub": JobHandler(scrub),
+    "server.scrub": JobHandler(clean_up_failed_build),
     "server.delete": JobHandler(delete, on_delete_failure),
 }

@@ -138,7 +138,7 @@ async def fit_disks(job: ServerJob, flavor: Row) -> None:
     disks, properties = await job.disks(), (await job.server())["image"].get("properties", {})
     bus = image_properties.disk_bus(properties)
     promised = {
-        disk["source_id"]: disk for disk in create_request.own_disks(job.service, flavor, bus)
+        disk["source_id"]: disk for disk in create_request.flavor_disks(job.service, flavor, bus)
     }
     for disk in disks:
         if not disk["hidden"]:
@@ -170,14 +170,14 @@ async def _replace_small_swap(job: ServerJob, flavor: Row) -> None:
         formatted = disk["source_id"] == "swap" and disk["filesystem"]
         if not formatted or disk["filesystem"]["size_mb"] >= flavor["swap_mb"]:
             continue
-        flavor_disks = create_request.own_disks(job.service, flavor, disk["bus"])
+        flavor_disks = create_request.flavor_disks(job.service, flavor, disk["bus"])
         larger = next(filter(local_disks.is_swap, flavor_disks))
         larger |= {name: disk[name] for name in ("server_id", "device", "position")}
         if disk["attachment_id"]:
             await job.service.volumes.close_export(disk["attachment_id"])
         async with job.writing() as db:
             server = await servers.get(db, job.server_id)
-            await give_back_disk(db, job.service, server, disk, with_volume=True)
+            await release_disk(db, job.service, server, disk, with_volume=True)
             await rows.insert(db, servers.DISKS, larger)
 
 
@@ -185,7 +185,7 @@ async def make_disks(job: ServerJob, host: str, then: Then | None = None) -> Non
     """All disks of a server, ready for a host; `then` changes more in the transaction that says so."""
     exports = []
     for disk in await job.staying_disks():
-        if disk["source"] != "replaced" and needs_way(disk):
+        if disk["source"] != "replaced" and needs_export(disk):
             made = await make_volume(job, disk)
             name = device_name(made)
             opened = await job.service.volumes.open_export(made["attachment_id"], host, name)
@@ -197,7 +197,7 @@ async def make_disks(job: ServerJob, host: str, then: Then | None = None) -> Non
             await then(db)
 
 
-def needs_way(disk: Row) -> bool:
+def needs_export(disk: Row) -> bool:
     """Its host has no way to it, or one that leads nowhere any more. Pure."""
     return disk["connection"] is None or LOST in disk["connection"]
 
@@ -219,7 +219,7 @@ async def _connected(db: Connection, job: ServerJob, disk: Row, host: str, opene
 async def connect_disk(job: ServerJob, disk: Row, host: str, then: Then | None = None) -> None:
     """One disk, ready for a host; `then` changes more in the transaction that says so."""
     made = await make_volume(job, disk)
-    if needs_way(disk):
+    if needs_export(disk):
         opened = await job.service.volumes.open_export(
             made["attachment_id"], host, device_name(made)
         )
@@ -237,14 +237,14 @@ async def complete(db: Connection, service: Service, server_id: str) -> None:
             await rows.update(db, servers.DISKS, disk["id"], {"plugged": True})
 
 
-async def heard(
+async def record_attached(
     db: Connection, service: Service, host: str, attachment_ids: Collection[str]
 ) -> None:
     """The machines of a host have these disks: that is so whoever waited for it, also when he has given up."""
     disks, server = servers.DISKS, servers.TABLE
     there = sa.select(server.c.id).where(server.c.host == host)
     waiting = sa.select(disks).where(disks.c.server_id.in_(there), disks.c.plugged.is_(False))
-    for disk in await rows.rows(db, waiting):
+    for disk in await rows.fetch_all(db, waiting):
         if disk["attachment_id"] in attachment_ids:
             with suppress(NotFound):  # a host is heard whatever it says
                 await service.volumes.attachment_complete(db, disk["attachment_id"])
@@ -292,22 +292,22 @@ async def drop_disk(job: ServerJob, disk: Row, *, with_volume: bool) -> None:
         await job.service.volumes.close_export(disk["attachment_id"])
     async with job.writing() as db:
         server = await servers.get(db, job.server_id)
-        await give_back_disk(db, job.service, server, disk, with_volume=with_volume)
+        await release_disk(db, job.service, server, disk, with_volume=with_volume)
 
 
-def is_own(disk: Row) -> bool:
+def was_created_for_server(disk: Row) -> bool:
     """Its volume was made for the server: it goes when what it was made for comes to nothing. Pure."""
     return bool(disk["source"] != "volume")
 
 
-async def give_back_disk(
+async def release_disk(
     db: Connection, service: Service, server: Row, disk: Row, *, with_volume: bool
 ) -> None:
     """A disk's attachment, its row, and its volume by a job of block storage: one that the disk never had stays."""
     had = disk["attachment_id"] is not None
     if had:
         await service.volumes.attachment_delete(db, disk["attachment_id"])
-    if with_volume and disk["volume_id"] is not None and (had or is_own(disk)):
+    if with_volume and disk["volume_id"] is not None and (had or was_created_for_server(disk)):
         await service.volumes.delete(db, owner_of(service, server, disk), disk["volume_id"])
     await rows.delete(db, servers.DISKS, servers.DISKS.c.id == disk["id"])
 
@@ -407,10 +407,10 @@ async def bind_nics(db: Connection, service: Service, server: Row) -> None:
             await claim_nic(db, service, server, nic)
 
 
-async def give_back_nic(db: Connection, service: Service, server: Row, nic: Row) -> None:
+async def release_nic(db: Connection, service: Service, server: Row, nic: Row) -> None:
     """A port of the service's making goes, another is free again; one that is another server's is left alone."""
     if nic["port_id"]:
-        host = await hosts.named(db, server["host"] or "")
+        host = await hosts.get_by_name(db, server["host"] or "")
         heard = host is None or hosts.alive(service, host)
         # a port that has not followed its server yet is where another machine may have it
         there = nic["asked"].get("bound") == server["host"]
@@ -428,13 +428,13 @@ async def close_disks(job: ServerJob) -> None:
             await job.service.volumes.close_export(disk["attachment_id"], host)
 
 
-async def give_back(db: Connection, service: Service, server: Row, *, at_end: bool) -> None:
+async def release_all(db: Connection, service: Service, server: Row, *, at_end: bool) -> None:
     """All that a server has of others.
 
     At its end that is also what its user wanted to go with it (`delete_on_termination`); otherwise only what was made for it.
     """
     for disk in await servers.disks_of(db, server["id"]):
-        goes = disk["delete_with_server"] if at_end else is_own(disk)
-        await give_back_disk(db, service, server, disk, with_volume=goes)
+        goes = disk["delete_with_server"] if at_end else was_created_for_server(disk)
+        await release_disk(db, service, server, disk, with_volume=goes)
     for nic in await servers.nics_of(db, server["id"]):
-        await give_back_nic(db, service, server, nic)
+        await release_nic(db, service, server, nic)

@@ -32,21 +32,27 @@ def concluding(job: ServerJob, row: Row) -> Finish:
     """The record of the action ends well."""
 
     async def finish(db: Connection) -> None:
-        await servers.conclude(db, job.service, job.asked["action_id"], host=row["host"])
+        await servers.record_action_finish(
+            db, job.service, job.asked["action_id"], host=row["host"]
+        )
 
     return finish
 
 
-async def give_way(db: Connection, service: Service, server_id: str, part_id: str) -> None:
+async def cancel_pending_attach(
+    db: Connection, service: Service, server_id: str, part_id: str
+) -> None:
     """A disk or an interface is to be taken out: if it is still being plugged in, nobody waits for that any more, nor tries it again."""
     kinds = servers.JOBS.table.c.kind.in_(("disk.attach", "nic.attach"))
     statement = sa.select(servers.JOBS.table).where(
         servers.JOBS.table.c.subject_id == server_id, kinds
     )
-    for work in await rows.rows(db, statement):
+    for work in await rows.fetch_all(db, statement):
         if work["parameters"]["part_id"] == part_id:
             action_id = work["parameters"]["action_id"]
-            await servers.conclude(db, service, action_id, host=None, error="it was detached")
+            await servers.record_action_finish(
+                db, service, action_id, host=None, error="it was detached"
+            )
             await servers.JOBS.end(db, work["id"])
 
 
@@ -75,8 +81,8 @@ async def attach_disk(service: Service, work: Row) -> Finish:
 async def on_attach_disk_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """The volume is given back."""
     job = ServerJob(service, work)
-    await servers.conclude(db, service, job.asked["action_id"], host=None, error=reason)
-    await servers.follow(db, service, work, "disk.drop", disk_id=job.asked["part_id"])
+    await servers.record_action_finish(db, service, job.asked["action_id"], host=None, error=reason)
+    await servers.add_followup_job(db, service, work, "disk.drop", disk_id=job.asked["part_id"])
 
 
 async def detach_disk(service: Service, work: Row) -> Finish:
@@ -98,7 +104,7 @@ async def detach_disk(service: Service, work: Row) -> Finish:
 async def on_detach_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """It is tried again on request; the record says why it failed."""
     job = ServerJob(service, work)
-    await servers.conclude(db, service, job.asked["action_id"], host=None, error=reason)
+    await servers.record_action_finish(db, service, job.asked["action_id"], host=None, error=reason)
 
 
 async def attach_nic(service: Service, work: Row) -> Finish:
@@ -118,9 +124,9 @@ async def attach_nic(service: Service, work: Row) -> Finish:
 async def on_attach_nic_failure(service: Service, db: Connection, work: Row, reason: str) -> None:
     """The port is given back."""
     job = ServerJob(service, work)
-    await servers.conclude(db, service, job.asked["action_id"], host=None, error=reason)
+    await servers.record_action_finish(db, service, job.asked["action_id"], host=None, error=reason)
     again = {"part_id": job.asked["part_id"], "action_id": ""}
-    await servers.follow(db, service, work, "nic.detach", **again)
+    await servers.add_followup_job(db, service, work, "nic.detach", **again)
 
 
 async def detach_nic(service: Service, work: Row) -> Finish:
@@ -137,7 +143,7 @@ async def detach_nic(service: Service, work: Row) -> Finish:
                 lambda one: port_id not in one["seen"]["interfaces"], or_silent=True
             )
         async with job.writing() as db:
-            await devices.give_back_nic(db, service, row, nic)
+            await devices.release_nic(db, service, row, nic)
     return concluding(job, row)
 
 

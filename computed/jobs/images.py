@@ -104,7 +104,7 @@ async def rotate(db: Connection, service: Service, server_id: str, kind: str, ke
     table = servers.BACKUPS
     mine = (table.c.server_id == server_id, table.c.kind == kind)
     newest_first = sa.select(table).where(*mine).order_by(table.c.created_us.desc(), table.c.id)
-    for backup in await rows.rows(db, newest_first):
+    for backup in await rows.fetch_all(db, newest_first):
         try:
             image = await service.images.image(db, service.context(), backup["id"])
         except NotFound:
@@ -207,7 +207,7 @@ async def end_jobs(db: Connection, service: Service, server_id: str, kinds: str 
     Images that were being made of it go, and its volume gets no other one. `kinds`: what the names of those jobs begin with that end.
     """
     table = servers.JOBS.table
-    for work in await rows.matching(db, table, subject_id=server_id):
+    for work in await rows.filter_by(db, table, subject_id=server_id):
         if work["kind"] in HANDLERS:
             await drop(db, service, work["parameters"])
         elif work["kind"] == "server.shelve" and work["parameters"].get("image_id"):

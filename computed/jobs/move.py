@@ -113,7 +113,7 @@ async def _end_move(
 
 async def end_moves(db: Connection, service: Service, row: Row) -> None:
     """Nobody goes on with a server's moves, and nobody can confirm or revert them."""
-    for one in await rows.matching(db, MIGRATIONS, server_id=row["id"]):
+    for one in await rows.filter_by(db, MIGRATIONS, server_id=row["id"]):
         if one["status"] not in ENDED:
             await _end_move(db, service, row, one["id"], moved=one["status"] != "pre-migrating")
 
@@ -247,7 +247,7 @@ async def on_unshelve_failure(service: Service, db: Connection, work: Row, reaso
     columns = {"present": False, "power": STOPPED, "orders": [], "fault": fault_of(service, reason)}
     if await ended(job, db, states.OFFLOADED, error=reason, **columns):
         await servers.change(db, service, job.server_id, task_state="shelving_offloading")
-        await servers.follow(db, service, work, "server.shelve")
+        await servers.add_followup_job(db, service, work, "server.shelve")
 
 
 HANDLERS = {

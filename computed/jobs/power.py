@@ -21,7 +21,7 @@ async def power(service: Service, work: Row) -> Finish:
     job = ServerJob(service, work)
     goal, number = job.asked["power"], job.asked["number"]
     row = await job.server()
-    if goal == RUNNING and not await is_whole(job, row):
+    if goal == RUNNING and not await has_all_devices(job, row):
         await bring(job, row["host"], power_on=True)
 
     def reached(row: Row) -> bool:
@@ -43,13 +43,15 @@ async def power(service: Service, work: Row) -> Finish:
 async def give_way(db: Connection, service: Service, server_id: str) -> None:
     """What was wished before is not waited for any more, nor taken back: something else is wished now."""
     same = {"subject_id": server_id, "kind": "server.power"}
-    for work in await rows.matching(db, servers.JOBS.table, **same):
+    for work in await rows.filter_by(db, servers.JOBS.table, **same):
         action_id = work["parameters"]["action_id"]
-        await servers.conclude(db, service, action_id, host=None, error="something else was asked")
+        await servers.record_action_finish(
+            db, service, action_id, host=None, error="something else was asked"
+        )
     await servers.JOBS.end_for(db, server_id, "server.power")
 
 
-async def is_whole(job: ServerJob, row: Row) -> bool:
+async def has_all_devices(job: ServerJob, row: Row) -> bool:
     """Its host has what it needs to run it. An action that failed half way may have left it without."""
     disks = [one for one in await job.staying_disks() if one["source"] != "replaced"]
     served = [one["attachment_id"] for one in disks if one["connection"]]

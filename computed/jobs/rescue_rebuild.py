@@ -41,7 +41,7 @@ async def on_rescue_failure(service: Service, db: Connection, work: Row, reason:
     job = ServerJob(service, work)
     fault = fault_of(service, f"The server could not be rescued: {reason}")
     await ended(job, db, states.ERROR, error=reason, fault=fault, rescue=None, power=STOPPED)
-    await servers.follow(db, service, work, "disk.drop", disk_id=job.asked["disk_id"])
+    await servers.add_followup_job(db, service, work, "disk.drop", disk_id=job.asked["disk_id"])
 
 
 async def unrescue(service: Service, work: Row) -> Finish:
@@ -120,13 +120,13 @@ async def on_rebuild_failure(service: Service, db: Connection, work: Row, reason
         if fresh:  # the machine is made for the disk that it boots from
             await servers.change(db, service, job.server_id, **job.asked.get("before", {}))
         if fresh or disk["source"] == "replaced":
-            await servers.follow(db, service, work, "disk.drop", disk_id=disk["id"])
+            await servers.add_followup_job(db, service, work, "disk.drop", disk_id=disk["id"])
 
 
 async def image_of_disk(db: Connection, row: Row) -> Row:
     """What a server is to say again of its image, if the rebuild that is under way has not changed its disk yet."""
     table = servers.JOBS.table
-    for work in await rows.matching(db, table, subject_id=row["id"], kind="server.rebuild"):
+    for work in await rows.filter_by(db, table, subject_id=row["id"], kind="server.rebuild"):
         for disk in await servers.disks_of(db, row["id"]):
             if disk["id"] == work["parameters"]["disk_id"] and disk["boot_index"] != 0:
                 return dict(work["parameters"].get("before", {}))
@@ -154,7 +154,7 @@ async def drop(service: Service, work: Row) -> Finish:
             await job.change_disk(disk["id"], connection=None)
             await job.until(partial(lacks_disk, disk["attachment_id"]), or_silent=True)
             # a volume that the user had before stays, whatever was to become of it with the server
-            await devices.drop_disk(job, disk, with_volume=devices.is_own(disk))
+            await devices.drop_disk(job, disk, with_volume=devices.was_created_for_server(disk))
 
     async def finish(db: Connection) -> None:
         del db

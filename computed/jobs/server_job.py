@@ -102,7 +102,7 @@ class ServerJob:
         """Have the machine brought to a power state; the server as it is then. Orders that others give meanwhile stay."""
         async with self.writing() as db:
             row = await servers.get(db, self.server_id)
-            wish = servers.wish(row, power, order)
+            wish = servers.power_request_columns(row, power, order)
             await servers.change(db, self.service, self.server_id, **wish)
         return {**row, **wish}
 
@@ -138,7 +138,7 @@ class ServerJob:
     async def _silence(self, row: Row) -> str:
         """That a host has not been heard for too long, or nothing."""
         async with self.service.database.read() as db:
-            host = await hosts.named(db, row["host"] or "")
+            host = await hosts.get_by_name(db, row["host"] or "")
         silent_us = hosts.heartbeat_age_us(self.service, host["seen_us"] if host else 0)
         seconds = silent_us // 1_000_000 if host else 0
         late = silent_us > SILENT_US
@@ -184,7 +184,7 @@ async def ended(
     row = await rows.by_id(db, servers.TABLE, job.server_id)
     if row is None:
         return False
-    await servers.conclude(
+    await servers.record_action_finish(
         db, job.service, job.asked.get("action_id", ""), host=row["host"], error=error
     )
     if row["deleted_us"] or row["task_state"] == "deleting":

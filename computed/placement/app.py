@@ -10,15 +10,15 @@ from computed.placement.names import Names
 from computed.placement.providers import Providers
 from computed.service import Service
 from computed.version import PLACEMENT
-from core.api.app import App, Authenticate, Dialect
-from core.api.call import Call
+from core.api.app import ApiConventions, App, Authenticate
+from core.api.call import ApiRequest
 from core.api.microversion import version_text
 from core.api.route import PUBLIC, Route, RouteTable
 
 PREFIX = "/placement"
 
 
-async def versions(call: Call) -> dict[str, Any]:
+async def versions(call: ApiRequest) -> dict[str, Any]:
     """The one version there is."""
     return {
         "versions": [
@@ -50,5 +50,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.policy,
         authenticate=authenticate,
         address=address,
-        dialect=Dialect(refusal, PLACEMENT),
+        dialect=ApiConventions(refusal, PLACEMENT),
     )

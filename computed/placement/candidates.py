@@ -10,7 +10,7 @@ import itertools
 from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
-from computed.scheduler.filters import Stock
+from computed.scheduler.filters import Inventory
 
 COMBINATIONS_MAX = 1000
 
@@ -21,7 +21,7 @@ class Offer(NamedTuple):
     id: str
     root_id: str
     parent_id: str | None
-    stocks: Mapping[str, Stock]
+    stocks: Mapping[str, Inventory]
     min_units: Mapping[str, int]
     step_sizes: Mapping[str, int]
     traits: frozenset[str]

@@ -14,10 +14,10 @@ from computed.placement.fault import concurrent
 from computed.placement.query import AMOUNT_MAX, groups_of, offers
 from computed.service import Service
 from computed.tables import provider as tables
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Shape, anything, integer, nullable, plain_object, text
+from core.api.schema import ObjectSchema, any_object, any_value, integer, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -26,7 +26,7 @@ CONSUMER = {
     "project_id": text(1, 255),
     "user_id": text(1, 255),
     "consumer_generation": nullable(integer()),
-    "allocations": anything,
+    "allocations": any_value,
 }
 
 
@@ -42,9 +42,9 @@ class Allocations:
         single, rule = "/allocations/{consumer_id}", "placement:allocations"
         return [
             Route("GET", single, f"{rule}:list", self.show),
-            Route("PUT", single, f"{rule}:update", self.put, 204, Shape(CONSUMER)),
+            Route("PUT", single, f"{rule}:update", self.put, 204, ObjectSchema(CONSUMER)),
             Route("DELETE", single, f"{rule}:delete", self.delete, 204),
-            Route("POST", "/allocations", f"{rule}:manage", self.post, 204, plain_object, (1, 13)),
+            Route("POST", "/allocations", f"{rule}:manage", self.post, 204, any_object, (1, 13)),
             Route(
                 "GET",
                 "/allocation_candidates",
@@ -55,7 +55,7 @@ class Allocations:
             Route("GET", "/usages", "placement:usages", self.usages, since=(1, 9)),
         ]
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """A consumer's."""
         call.allow()
         name = call.variables["consumer_id"]
@@ -76,10 +76,10 @@ class Allocations:
 
     async def _generations(self, db: Connection, ids: Mapping[str, Any]) -> dict[str, int]:
         table = tables.provider
-        found = await rows.rows(db, sa.select(table).where(table.c.id.in_(list(ids))))
+        found = await rows.fetch_all(db, sa.select(table).where(table.c.id.in_(list(ids))))
         return {row["id"]: row["generation"] for row in found}
 
-    def _wanted(self, call: Call, given: Row) -> dict[str, dict[str, int]]:
+    def _wanted(self, call: ApiRequest, given: Row) -> dict[str, dict[str, int]]:
         """Amounts by provider, from the form of the version. Raises Fault 400."""
         held = given.get("allocations")
         if call.microversion < (1, 12):
@@ -107,11 +107,11 @@ class Allocations:
             found[str(key)] = dict(resources)
         return found
 
-    async def _replace(self, db: Connection, call: Call, name: str, given: Row) -> None:
+    async def _replace(self, db: Connection, call: ApiRequest, name: str, given: Row) -> None:
         """Replace a consumer's allocations. Raises Fault 400, 409."""
         version = call.microversion
         wanted = self._wanted(call, given)
-        Shape(CONSUMER)(given, "")
+        ObjectSchema(CONSUMER)(given, "")
         consumer = await rows.by_id(db, tables.consumer, name)
         if version >= (1, 8) and not {"project_id", "user_id"} <= given.keys():
             raise bad_request("'project_id' and 'user_id' are required properties")
@@ -142,7 +142,7 @@ class Allocations:
         }
         await claims.put(db, self._service, name, wanted, owner=owner)
 
-    async def put(self, call: Call) -> None:
+    async def put(self, call: ApiRequest) -> None:
         """Replace a consumer's."""
         call.allow()
         name = call.variables["consumer_id"]
@@ -150,16 +150,16 @@ class Allocations:
         async with self._database.write() as db:
             await self._replace(db, call, name, call.body)
 
-    async def post(self, call: Call) -> None:
+    async def post(self, call: ApiRequest) -> None:
         """Those of several consumers, all or none."""
         call.allow()
         async with self._database.write() as db:
             for name, given in call.body.items():
                 uuid(name, "consumer")
-                plain_object(given, name)
+                any_object(given, name)
                 await self._replace(db, call, name, given)
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Give all back."""
         call.allow()
         name = call.variables["consumer_id"]
@@ -168,7 +168,7 @@ class Allocations:
                 raise Fault(404, f"No allocations for consumer '{name[:80]}'")
             await claims.release(db, self._service, name)
 
-    async def candidates(self, call: Call) -> dict[str, Any]:
+    async def candidates(self, call: ApiRequest) -> dict[str, Any]:
         """Who could take a request."""
         call.allow()
         groups = [group for group in groups_of(call) if group.resources]
@@ -194,7 +194,7 @@ class Allocations:
             "provider_summaries": summaries,
         }
 
-    def _request(self, call: Call, one: Candidate) -> dict[str, Any]:
+    def _request(self, call: ApiRequest, one: Candidate) -> dict[str, Any]:
         if call.microversion < (1, 12):
             return {
                 "allocations": [
@@ -204,7 +204,7 @@ class Allocations:
             }
         return {"allocations": {name: {"resources": held} for name, held in one.amounts.items()}}
 
-    def _summary(self, call: Call, offer: Offer, groups: list[Group]) -> dict[str, Any]:
+    def _summary(self, call: ApiRequest, offer: Offer, groups: list[Group]) -> dict[str, Any]:
         asked = {name for group in groups for name in group.resources}
         resources = {
             name: {
@@ -221,7 +221,7 @@ class Allocations:
             body |= {"parent_provider_uuid": offer.parent_id, "root_provider_uuid": offer.root_id}
         return body
 
-    async def usages(self, call: Call) -> dict[str, Any]:
+    async def usages(self, call: ApiRequest) -> dict[str, Any]:
         """Sums of a project's, or of a user's in it."""
         project_id, user_id = call.query.get("project_id"), call.query.get("user_id")
         if not project_id:
@@ -233,7 +233,7 @@ class Allocations:
             where.append(consumer.c.user_id == user_id)
         async with self._database.read() as db:
             own = sa.select(consumer.c.id).where(*where)
-            held = await rows.rows(db, sa.select(table).where(table.c.consumer_id.in_(own)))
+            held = await rows.fetch_all(db, sa.select(table).where(table.c.consumer_id.in_(own)))
         sums: dict[str, int] = {}
         for row in held:
             sums[row["resource_class"]] = sums.get(row["resource_class"], 0) + row["used"]

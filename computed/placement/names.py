@@ -11,10 +11,10 @@ from computed.placement.providers import known_class
 from computed.placement.standard import CLASSES, CUSTOM, TRAITS
 from computed.service import Service
 from computed.tables import provider as tables
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Shape, text
+from core.api.schema import ObjectSchema, text
 from core.sql import rows
 from core.sql.database import Connection
 
@@ -34,7 +34,7 @@ class Names:
             "placement:resource_classes",
         )
         traits, one, own = "/traits", "/traits/{name}", "placement:traits"
-        new = Shape({"name": text(1, 255)}, ["name"], more=False)
+        new = ObjectSchema({"name": text(1, 255)}, ["name"], more=False)
         return [
             Route("GET", top, f"{rule}:list", self.classes, since=(1, 2)),
             Route("POST", top, f"{rule}:create", self.add_class, 201, new, (1, 2)),
@@ -48,21 +48,21 @@ class Names:
         ]
 
     async def _all(self, db: Connection, table: sa.Table, standard: Sequence[str]) -> Sequence[str]:
-        held = await rows.rows(db, sa.select(table).order_by(table.c.name))
+        held = await rows.fetch_all(db, sa.select(table).order_by(table.c.name))
         return [*standard, *(row["name"] for row in held if row["name"] not in standard)]
 
     def _class(self, name: str) -> dict[str, Any]:
         own = f"/placement/resource_classes/{name}"
         return {"name": name, "links": [{"rel": "self", "href": own}]}
 
-    async def classes(self, call: Call) -> dict[str, Any]:
+    async def classes(self, call: ApiRequest) -> dict[str, Any]:
         """All classes."""
         call.allow()
         async with self._database.read() as db:
             found = await self._all(db, tables.resource_class, CLASSES)
         return {"resource_classes": [self._class(name) for name in found]}
 
-    async def one_class(self, call: Call) -> dict[str, Any]:
+    async def one_class(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         call.allow()
         name = call.variables["name"]
@@ -71,13 +71,13 @@ class Names:
                 raise Fault(404, f"No such resource class {name[:80]}.")
         return self._class(name)
 
-    async def add_class(self, call: Call) -> Answer:
+    async def add_class(self, call: ApiRequest) -> ApiResponse:
         """A new one."""
         call.allow()
         name = call.body["name"]
         if not await self._ensure(tables.resource_class, name):
             raise Fault(409, f"Conflicting resource class already exists: {name[:80]}")
-        return Answer(None, 201, (("Location", call.url("resource_classes", name)),))
+        return ApiResponse(None, 201, (("Location", call.url("resource_classes", name)),))
 
     async def _ensure(self, table: sa.Table, name: str) -> bool:
         """Whether it was new. Raises Fault 400."""
@@ -91,18 +91,18 @@ class Names:
             await rows.insert(db, table, {"name": name, "updated_us": self._service.now_us()})
         return True
 
-    async def ensure_class(self, call: Call) -> Answer:
+    async def ensure_class(self, call: ApiRequest) -> ApiResponse:
         """A new one, or the one there is."""
         call.allow()
         name = call.variables["name"]
         if name in CLASSES:
             raise bad_request("A standard class cannot be changed.")
         new = await self._ensure(tables.resource_class, name)
-        return Answer(
+        return ApiResponse(
             None, 201 if new else 204, (("Location", call.url("resource_classes", name)),)
         )
 
-    async def drop_class(self, call: Call) -> None:
+    async def drop_class(self, call: ApiRequest) -> None:
         """Remove one that nobody has."""
         call.allow()
         name, held = call.variables["name"], tables.inventory
@@ -115,7 +115,7 @@ class Names:
             if not await rows.delete(db, table, table.c.name == name):
                 raise Fault(404, f"No such resource class {name[:80]}.")
 
-    async def traits(self, call: Call) -> dict[str, Any]:
+    async def traits(self, call: ApiRequest) -> dict[str, Any]:
         """All traits, or those that a query names."""
         call.allow()
         wanted = call.query.get("name") or ""
@@ -123,7 +123,7 @@ class Names:
         async with self._database.read() as db:
             found = await self._all(db, tables.trait, TRAITS)
             table = tables.provider_trait
-            used = {row["trait"] for row in await rows.rows(db, sa.select(table))}
+            used = {row["trait"] for row in await rows.fetch_all(db, sa.select(table))}
         found = [*found, *sorted(used - set(found))]
         if wanted.startswith("in:"):
             found = [name for name in found if name in wanted[3:].split(",")]
@@ -135,7 +135,7 @@ class Names:
             found = [name for name in found if (name in used) == (associated.lower() == "true")]
         return {"traits": found}
 
-    async def one_trait(self, call: Call) -> None:
+    async def one_trait(self, call: ApiRequest) -> None:
         """Whether it exists."""
         call.allow()
         name = call.variables["name"]
@@ -143,14 +143,14 @@ class Names:
             if name not in await self._all(db, tables.trait, TRAITS):
                 raise Fault(404, f"No such trait(s): {name[:80]}.")
 
-    async def ensure_trait(self, call: Call) -> Answer:
+    async def ensure_trait(self, call: ApiRequest) -> ApiResponse:
         """A new one, or the one there is."""
         call.allow()
         name = call.variables["name"]
         new = await self._ensure(tables.trait, name)
-        return Answer(None, 201 if new else 204, (("Location", call.url("traits", name)),))
+        return ApiResponse(None, 201 if new else 204, (("Location", call.url("traits", name)),))
 
-    async def drop_trait(self, call: Call) -> None:
+    async def drop_trait(self, call: ApiRequest) -> None:
         """Remove one that nobody has."""
         call.allow()
         name, held, table = call.variables["name"], tables.provider_trait, tables.trait

@@ -15,10 +15,10 @@ from computed.placement.query import groups_of, json_of, offer_of
 from computed.placement.standard import CLASSES, TRAITS
 from computed.service import Service
 from computed.tables import provider as tables
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import Shape, array, integer, nullable, plain_object, text, wrong
+from core.api.schema import ObjectSchema, any_object, array, integer, invalid_field, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -31,7 +31,7 @@ RATIO_MAX = 3.40282e38
 def ratio(value: Any, where: str) -> None:
     """A positive number."""
     if isinstance(value, bool) or not isinstance(value, (int, float)) or not 0 < value <= RATIO_MAX:
-        raise wrong(where, value, "is not a positive number")
+        raise invalid_field(where, value, "is not a positive number")
 
 
 INVENTORY: dict[str, Any] = {
@@ -43,28 +43,30 @@ INVENTORY: dict[str, Any] = {
     "allocation_ratio": ratio,
 }
 GENERATION = integer()  # whatever does not fit is 409, also a number that no provider ever had
-CREATE = Shape(
+CREATE = ObjectSchema(
     {"name": text(1, 200), "uuid": uuid, "parent_provider_uuid": nullable(uuid)},
     ["name"],
     more=False,
 )
-UPDATE = Shape({"name": text(1, 200), "parent_provider_uuid": nullable(uuid)}, ["name"], more=False)
-INVENTORIES = Shape(
-    {"resource_provider_generation": GENERATION, "inventories": plain_object},
+UPDATE = ObjectSchema(
+    {"name": text(1, 200), "parent_provider_uuid": nullable(uuid)}, ["name"], more=False
+)
+INVENTORIES = ObjectSchema(
+    {"resource_provider_generation": GENERATION, "inventories": any_object},
     ["resource_provider_generation", "inventories"],
     more=False,
 )
-ONE_INVENTORY = Shape(
+ONE_INVENTORY = ObjectSchema(
     {**INVENTORY, "resource_provider_generation": GENERATION},
     ["total", "resource_provider_generation"],
     more=False,
 )
-NEW_INVENTORY = Shape(
+NEW_INVENTORY = ObjectSchema(
     {**INVENTORY, "resource_provider_generation": GENERATION, "resource_class": text(1, 255)},
     ["total", "resource_class"],
     more=False,
 )
-SET_TRAITS = Shape(
+SET_TRAITS = ObjectSchema(
     {"resource_provider_generation": GENERATION, "traits": array(text(1, 255), unique=True)},
     ["resource_provider_generation", "traits"],
     more=False,
@@ -89,7 +91,7 @@ async def known_class(db: Connection, name: str) -> bool:
 async def known_traits(db: Connection, names: Sequence[str]) -> None:
     """Raises Fault 400 for a trait that does not exist."""
     table = tables.trait
-    held = {row["name"] for row in await rows.rows(db, sa.select(table))}
+    held = {row["name"] for row in await rows.fetch_all(db, sa.select(table))}
     missing = sorted(set(names) - held - set(TRAITS))
     if missing:
         raise bad_request(f"No such trait(s): {', '.join(missing)[:200]}.")
@@ -141,7 +143,7 @@ class Providers:
             Route("PUT", groups, f"{RULE}:aggregates:update", self.set_aggregates, since=(1, 1)),
         ]
 
-    def _shown(self, call: Call, row: Row) -> dict[str, Any]:
+    def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         version = call.microversion
         own = f"/placement/resource_providers/{row['id']}"
         names = ["self", "inventories", "usages"]
@@ -167,7 +169,7 @@ class Providers:
         await rows.update(db, tables.provider, row["id"], changes)
         return new
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All, or those that fit."""
         call.allow()
         table = tables.provider
@@ -179,11 +181,13 @@ class Providers:
             if "in_tree" in call.query:
                 root = await rows.by_id(db, table, call.query.get("in_tree") or "")
                 where.append(table.c.root_id == (root["root_id"] if root else ""))
-            held = await rows.rows(db, sa.select(table).where(*where).order_by(table.c.created_us))
+            held = await rows.fetch_all(
+                db, sa.select(table).where(*where).order_by(table.c.created_us)
+            )
             held = [row for row in held if await self._fits(db, call, row)]
         return {"resource_providers": [self._shown(call, row) for row in held]}
 
-    async def _fits(self, db: Connection, call: Call, row: Row) -> bool:
+    async def _fits(self, db: Connection, call: ApiRequest, row: Row) -> bool:
 
         groups = groups_of(call, numbered=False)
         if not groups:
@@ -195,7 +199,7 @@ class Providers:
             fits_amount(offer, name, amount) for name, amount in group.resources.items()
         )
 
-    async def create(self, call: Call) -> Answer:
+    async def create(self, call: ApiRequest) -> ApiResponse:
         """A new one."""
         call.allow()
         given, now_us, table = call.body, self._service.now_us(), tables.provider
@@ -231,19 +235,19 @@ class Providers:
             await rows.insert(db, table, row)
         where = (("Location", call.url("resource_providers", name)),)
         if call.microversion >= (1, 20):
-            return Answer(self._shown(call, row), 200, where)
-        return Answer(None, 201, where)
+            return ApiResponse(self._shown(call, row), 200, where)
+        return ApiResponse(None, 201, where)
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         call.allow()
         return await provider_of(db, call.variables["provider_id"])
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         async with self._database.read() as db:
             return self._shown(call, await self._row(db, call))
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Another name."""
         given, table = call.body, tables.provider
         async with self._database.write() as db:
@@ -261,7 +265,7 @@ class Providers:
             await rows.update(db, table, row["id"], {"name": given["name"]})
         return self._shown(call, {**row, "name": given["name"]})
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove one that nobody uses and that has no children."""
         table = tables.provider
         async with self._database.write() as db:
@@ -284,10 +288,10 @@ class Providers:
     async def _held(self, db: Connection, provider_id: str) -> dict[str, Row]:
         table = tables.inventory
         found = sa.select(table).where(table.c.provider_id == provider_id)
-        held = await rows.rows(db, found.order_by(table.c.resource_class))
+        held = await rows.fetch_all(db, found.order_by(table.c.resource_class))
         return {row["resource_class"]: row for row in held}
 
-    async def inventories(self, call: Call) -> dict[str, Any]:
+    async def inventories(self, call: ApiRequest) -> dict[str, Any]:
         """What it has of each class."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -297,7 +301,7 @@ class Providers:
             "resource_provider_generation": row["generation"],
         }
 
-    async def inventory(self, call: Call) -> dict[str, Any]:
+    async def inventory(self, call: ApiRequest) -> dict[str, Any]:
         """What it has of one."""
         name = call.variables["class_name"]
         async with self._database.read() as db:
@@ -307,7 +311,9 @@ class Providers:
             raise Fault(404, f"No inventory of class {name[:80]} for {row['id']}")
         return {**inventory_shown(held[name]), "resource_provider_generation": row["generation"]}
 
-    async def _put(self, db: Connection, call: Call, row: Row, wanted: dict[str, Row]) -> None:
+    async def _put(
+        self, db: Connection, call: ApiRequest, row: Row, wanted: dict[str, Row]
+    ) -> None:
         """These inventories and no others. Raises Fault 400, 409 (in use)."""
         held = await self._held(db, row["id"])
         for name, one in held.items():
@@ -334,8 +340,8 @@ class Providers:
                 }
                 await rows.insert(db, tables.inventory, {**fresh, **columns})
 
-    def _columns(self, call: Call, name: str, given: Row) -> Row:
-        Shape(INVENTORY, ["total"], more=False)(given, f"inventories.{name}")
+    def _columns(self, call: ApiRequest, name: str, given: Row) -> Row:
+        ObjectSchema(INVENTORY, ["total"], more=False)(given, f"inventories.{name}")
         reserved = given.get("reserved", 0)
         above = (
             reserved > given["total"]
@@ -354,7 +360,7 @@ class Providers:
             "updated_us": self._service.now_us(),
         }
 
-    async def set_inventories(self, call: Call) -> dict[str, Any]:
+    async def set_inventories(self, call: ApiRequest) -> dict[str, Any]:
         """Replace all."""
         given = call.body["inventories"]
         async with self._database.write() as db:
@@ -367,7 +373,7 @@ class Providers:
             "resource_provider_generation": generation,
         }
 
-    async def _one(self, call: Call, name: str, *, new: bool) -> dict[str, Any]:
+    async def _one(self, call: ApiRequest, name: str, *, new: bool) -> dict[str, Any]:
         given = {key: value for key, value in call.body.items() if key in INVENTORY}
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -383,15 +389,15 @@ class Providers:
             now = (await self._held(db, row["id"]))[name]
         return {**inventory_shown(now), "resource_provider_generation": generation}
 
-    async def add_inventory(self, call: Call) -> dict[str, Any]:
+    async def add_inventory(self, call: ApiRequest) -> dict[str, Any]:
         """One more."""
         return await self._one(call, call.body["resource_class"], new=True)
 
-    async def set_inventory(self, call: Call) -> dict[str, Any]:
+    async def set_inventory(self, call: ApiRequest) -> dict[str, Any]:
         """Change one."""
         return await self._one(call, call.variables["class_name"], new=False)
 
-    async def remove_inventory(self, call: Call) -> None:
+    async def remove_inventory(self, call: ApiRequest) -> None:
         """Remove one."""
         name = call.variables["class_name"]
         async with self._database.write() as db:
@@ -403,14 +409,14 @@ class Providers:
             await self._put(db, call, row, wanted)
             await self._bump(db, row)
 
-    async def clear(self, call: Call) -> None:
+    async def clear(self, call: ApiRequest) -> None:
         """Remove all."""
         async with self._database.write() as db:
             row = await self._row(db, call)
             await self._put(db, call, row, {})
             await self._bump(db, row)
 
-    async def usages(self, call: Call) -> dict[str, Any]:
+    async def usages(self, call: ApiRequest) -> dict[str, Any]:
         """What is used of each class."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -420,15 +426,17 @@ class Providers:
             "usages": {name: one["used"] for name, one in held.items()},
         }
 
-    async def allocations(self, call: Call) -> dict[str, Any]:
+    async def allocations(self, call: ApiRequest) -> dict[str, Any]:
         """Who uses it."""
         table = tables.allocation
         async with self._database.read() as db:
             row = await self._row(db, call)
-            held = await rows.rows(db, sa.select(table).where(table.c.provider_id == row["id"]))
+            held = await rows.fetch_all(
+                db, sa.select(table).where(table.c.provider_id == row["id"])
+            )
             consumers = {
                 one["id"]: one["generation"]
-                for one in await rows.rows(db, sa.select(tables.consumer))
+                for one in await rows.fetch_all(db, sa.select(tables.consumer))
             }
         found: dict[str, Any] = {}
         for one in held:
@@ -440,10 +448,10 @@ class Providers:
 
     async def _traits(self, db: Connection, provider_id: str) -> Sequence[str]:
         table = tables.provider_trait
-        held = await rows.rows(db, sa.select(table).where(table.c.provider_id == provider_id))
+        held = await rows.fetch_all(db, sa.select(table).where(table.c.provider_id == provider_id))
         return sorted(row["trait"] for row in held)
 
-    async def traits(self, call: Call) -> dict[str, Any]:
+    async def traits(self, call: ApiRequest) -> dict[str, Any]:
         """What it can."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -456,7 +464,7 @@ class Providers:
         for name in wanted:
             await rows.insert(db, table, {"provider_id": row["id"], "trait": name})
 
-    async def set_traits(self, call: Call) -> dict[str, Any]:
+    async def set_traits(self, call: ApiRequest) -> dict[str, Any]:
         """Replace all."""
         wanted = sorted(call.body["traits"])
         async with self._database.write() as db:
@@ -466,7 +474,7 @@ class Providers:
             await self._put_traits(db, row, wanted)
         return {"traits": wanted, "resource_provider_generation": generation}
 
-    async def clear_traits(self, call: Call) -> None:
+    async def clear_traits(self, call: ApiRequest) -> None:
         """None."""
         async with self._database.write() as db:
             row = await self._row(db, call)
@@ -475,10 +483,10 @@ class Providers:
 
     async def _aggregates(self, db: Connection, provider_id: str) -> Sequence[str]:
         table = tables.provider_aggregate
-        held = await rows.rows(db, sa.select(table).where(table.c.provider_id == provider_id))
+        held = await rows.fetch_all(db, sa.select(table).where(table.c.provider_id == provider_id))
         return sorted(row["aggregate_id"] for row in held)
 
-    async def aggregates(self, call: Call) -> dict[str, Any]:
+    async def aggregates(self, call: ApiRequest) -> dict[str, Any]:
         """What it belongs to."""
         async with self._database.read() as db:
             row = await self._row(db, call)
@@ -487,7 +495,7 @@ class Providers:
             body["resource_provider_generation"] = row["generation"]
         return body
 
-    async def set_aggregates(self, call: Call) -> dict[str, Any]:
+    async def set_aggregates(self, call: ApiRequest) -> dict[str, Any]:
         """Replace all; a plain list before 1.19."""
         given = json_of(call)
         new = call.microversion >= (1, 19)
@@ -496,7 +504,7 @@ class Providers:
                 "aggregates": array(uuid, unique=True),
                 "resource_provider_generation": GENERATION,
             }
-            Shape(shape, list(shape), more=False)(given, "")
+            ObjectSchema(shape, list(shape), more=False)(given, "")
         wanted = given["aggregates"] if new else given
         array(uuid, unique=True)(wanted, "aggregates")
         table = tables.provider_aggregate

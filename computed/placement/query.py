@@ -9,10 +9,10 @@ import sqlalchemy as sa
 
 from computed.api.schemas import UUID
 from computed.placement.candidates import Group, Offer
-from computed.scheduler.filters import Stock
+from computed.scheduler.filters import Inventory
 from computed.tables import provider as tables
 from core.api.body import decoded
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.sql import rows
 from core.sql.database import Connection
@@ -22,7 +22,7 @@ SUFFIX = re.compile(r"(resources|required|member_of|in_tree)([a-zA-Z0-9_-]{0,64}
 AMOUNT_MAX = 2**31 - 1
 
 
-def json_of(call: Call) -> Any:
+def json_of(call: ApiRequest) -> Any:
     """A body that may be a list. Raises Fault 400."""
     try:
         return decoded(call.raw)
@@ -76,7 +76,7 @@ def _member_of(raw: str) -> tuple[list[frozenset[str]], set[str]]:
     return ([], set(ids)) if negated else ([frozenset(ids)], set())
 
 
-def groups_of(call: Call, *, numbered: bool = True) -> list[Group]:
+def groups_of(call: ApiRequest, *, numbered: bool = True) -> list[Group]:
     """The groups that a query asks for. Raises Fault 400."""
     held: dict[str, Row] = {}
     for field, value in call.query.fields:
@@ -133,13 +133,15 @@ async def offers(db: Connection, only: str = "") -> list[Offer]:
 
     inventory, traits, groups = tables.inventory, tables.provider_trait, tables.provider_aggregate
     held: dict[str, list[Row]] = {}
-    for one in await rows.rows(db, sa.select(inventory).where(*where(inventory.c.provider_id))):
+    for one in await rows.fetch_all(
+        db, sa.select(inventory).where(*where(inventory.c.provider_id))
+    ):
         held.setdefault(one["provider_id"], []).append(one)
     able: dict[str, set[str]] = {}
-    for one in await rows.rows(db, sa.select(traits).where(*where(traits.c.provider_id))):
+    for one in await rows.fetch_all(db, sa.select(traits).where(*where(traits.c.provider_id))):
         able.setdefault(one["provider_id"], set()).add(one["trait"])
     member: dict[str, set[str]] = {}
-    for one in await rows.rows(db, sa.select(groups).where(*where(groups.c.provider_id))):
+    for one in await rows.fetch_all(db, sa.select(groups).where(*where(groups.c.provider_id))):
         member.setdefault(one["provider_id"], set()).add(one["aggregate_id"])
     table = tables.provider
     return [
@@ -148,7 +150,7 @@ async def offers(db: Connection, only: str = "") -> list[Offer]:
             row["root_id"],
             row["parent_id"],
             {
-                one["resource_class"]: Stock(
+                one["resource_class"]: Inventory(
                     one["total"],
                     one["used"],
                     one["reserved"],
@@ -162,5 +164,5 @@ async def offers(db: Connection, only: str = "") -> list[Offer]:
             frozenset(able.get(row["id"], ())),
             frozenset(member.get(row["id"], ())),
         )
-        for row in await rows.rows(db, sa.select(table).where(*where(table.c.id)))
+        for row in await rows.fetch_all(db, sa.select(table).where(*where(table.c.id)))
     ]

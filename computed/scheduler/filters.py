@@ -14,7 +14,7 @@ UNITS = {VCPU: "vCPU", MEMORY_MB: "MB of RAM"}
 SOFT = {"soft-affinity": 1, "soft-anti-affinity": -1}
 
 
-class Stock(NamedTuple):
+class Inventory(NamedTuple):
     """What a host has of one class of resources."""
 
     total: int
@@ -29,7 +29,7 @@ class Stock(NamedTuple):
         return int((self.total - self.reserved) * self.ratio) - self.used
 
 
-NOTHING = Stock(0, 0)
+NOTHING = Inventory(0, 0)
 
 
 class HostView(NamedTuple):
@@ -40,14 +40,14 @@ class HostView(NamedTuple):
     zone: str
     alive: bool
     enabled: bool
-    stocks: Mapping[str, Stock]
+    stocks: Mapping[str, Inventory]
     traits: frozenset[str] = frozenset()
     aggregates: tuple[Mapping[str, str], ...] = ()  # metadata of each
     hypervisor_type: str = ""
     why_disabled: str = ""
 
 
-class Ask(NamedTuple):
+class RequestSpec(NamedTuple):
     """What a server needs."""
 
     resources: Mapping[str, int]
@@ -65,7 +65,7 @@ class Ask(NamedTuple):
     different_host: frozenset[str] = frozenset()
 
 
-class Verdict(NamedTuple):
+class SchedulingResult(NamedTuple):
     """The host chosen, or none; `reasons`: why each of the others did not fit, or how it weighed."""
 
     host: HostView | None
@@ -80,20 +80,20 @@ class Verdict(NamedTuple):
         return f"No valid host was found. {shown}" + (f"; and {more} more" if more > 0 else "")
 
 
-Filter = Callable[[HostView, Ask], str]
+Filter = Callable[[HostView, RequestSpec], str]
 
 
-def is_named(host: HostView, ask: Ask) -> str:
+def is_named(host: HostView, ask: RequestSpec) -> str:
     """Only the host that was asked for."""
     return f"it is not {ask.host}" if ask.host and host.name != ask.host else ""
 
 
-def is_not_excluded(host: HostView, ask: Ask) -> str:
+def is_not_excluded(host: HostView, ask: RequestSpec) -> str:
     """Not where the server is to leave."""
     return "the server is to leave it" if host.name in ask.excluded else ""
 
 
-def is_up(host: HostView, ask: Ask) -> str:
+def is_up(host: HostView, ask: RequestSpec) -> str:
     """Its daemon reports, and no operator has disabled it."""
     del ask
     if not host.enabled:
@@ -101,14 +101,14 @@ def is_up(host: HostView, ask: Ask) -> str:
     return "" if host.alive else "it is down"
 
 
-def is_in_zone(host: HostView, ask: Ask) -> str:
+def is_in_zone(host: HostView, ask: RequestSpec) -> str:
     """In the availability zone that was asked for."""
     if ask.zone and host.zone != ask.zone:
         return f"it is in zone {host.zone}, not {ask.zone}"
     return ""
 
 
-def has_room(host: HostView, ask: Ask) -> str:
+def has_capacity(host: HostView, ask: RequestSpec) -> str:
     """Enough of everything; disks are on the ring and not on the host, so they are not looked at."""
     short: list[str] = []
     for name, unit in UNITS.items():
@@ -121,7 +121,7 @@ def has_room(host: HostView, ask: Ask) -> str:
     return ", ".join(short)
 
 
-def has_traits(host: HostView, ask: Ask) -> str:
+def has_traits(host: HostView, ask: RequestSpec) -> str:
     """What flavor and image require and forbid."""
     missing = sorted(ask.required - host.traits)
     unwanted = sorted(ask.forbidden & host.traits)
@@ -129,7 +129,7 @@ def has_traits(host: HostView, ask: Ask) -> str:
     return ", ".join(said + ([f"it has {', '.join(unwanted)}"] if unwanted else []))
 
 
-def fits_aggregates(host: HostView, ask: Ask) -> str:
+def fits_aggregates(host: HostView, ask: RequestSpec) -> str:
     """Each spec of the flavor holds in some aggregate of the host."""
     for key, wanted in ask.aggregate_specs.items():
         values = {
@@ -150,12 +150,12 @@ def matches(wanted: str, values: set[str]) -> bool:
     return bool(choices & values)
 
 
-def wanted_hypervisor(ask: Ask) -> str:
+def wanted_hypervisor(ask: RequestSpec) -> str:
     """The kind of hypervisor that the image was made for; "" when any will do."""
     return ask.image.get("img_hv_type", "") or ask.image.get("hypervisor_type", "")
 
 
-def fits_image(host: HostView, ask: Ask) -> str:
+def fits_image(host: HostView, ask: RequestSpec) -> str:
     """The kind of hypervisor that the image was made for."""
     wanted = wanted_hypervisor(ask)
     if wanted and wanted.lower() != host.hypervisor_type.lower():
@@ -163,7 +163,7 @@ def fits_image(host: HostView, ask: Ask) -> str:
     return ""
 
 
-def fits_group(host: HostView, ask: Ask) -> str:
+def fits_group(host: HostView, ask: RequestSpec) -> str:
     """Together or apart, as the server's group demands."""
     here = ask.group_hosts.get(host.name, 0)
     if ask.policy == "affinity" and ask.group_hosts and not here:
@@ -173,7 +173,7 @@ def fits_group(host: HostView, ask: Ask) -> str:
     return ""
 
 
-def fits_hints(host: HostView, ask: Ask) -> str:
+def fits_hints(host: HostView, ask: RequestSpec) -> str:
     """With or without certain servers."""
     if ask.same_host and host.name not in ask.same_host:
         return f"not the same host as {', '.join(sorted(ask.same_host))}"
@@ -187,7 +187,7 @@ FILTERS: Mapping[str, Filter] = {
     "excluded": is_not_excluded,
     "up": is_up,
     "zone": is_in_zone,
-    "room": has_room,
+    "room": has_capacity,
     "traits": has_traits,
     "aggregates": fits_aggregates,
     "image": fits_image,
@@ -196,7 +196,7 @@ FILTERS: Mapping[str, Filter] = {
 }
 
 
-def filters_of(ask: Ask) -> dict[str, Filter]:
+def filters_of(ask: RequestSpec) -> dict[str, Filter]:
     """The filters that can refuse a host to this server at all: most servers ask for room on a host that is up."""
     idle = {
         "host": not ask.host,
@@ -211,7 +211,7 @@ def filters_of(ask: Ask) -> dict[str, Filter]:
     return {name: check for name, check in FILTERS.items() if not idle.get(name)}
 
 
-def weight(host: HostView, ask: Ask) -> float:
+def weight(host: HostView, ask: RequestSpec) -> float:
     """More free memory and processors, in shares of the whole, are better; a soft policy outweighs both."""
     found = 0.0
     for name in UNITS:
@@ -222,7 +222,7 @@ def weight(host: HostView, ask: Ask) -> float:
     return found + 10 * sign * ask.group_hosts.get(host.name, 0)
 
 
-def choose(hosts: Sequence[HostView], ask: Ask) -> Verdict:
+def choose(hosts: Sequence[HostView], ask: RequestSpec) -> SchedulingResult:
     """The best host that fits."""
     reasons: list[tuple[str, str, str]] = []
     best: tuple[float, HostView] | None = None
@@ -238,7 +238,7 @@ def choose(hosts: Sequence[HostView], ask: Ask) -> Verdict:
             reasons.append((host.name, "weight", f"{weighed:.3f}"))
             if best is None or (-weighed, host.name) < (-best[0], best[1].name):
                 best = (weighed, host)
-    return Verdict(best[1] if best else None, tuple(reasons))
+    return SchedulingResult(best[1] if best else None, tuple(reasons))
 
 
 def resources_of(flavor: Mapping[str, object], *, local_disk: bool) -> dict[str, int]:
@@ -258,7 +258,7 @@ def resources_of(flavor: Mapping[str, object], *, local_disk: bool) -> dict[str,
     return {name: amount for name, amount in found.items() if amount}
 
 
-def needs_of(specs: Mapping[str, str], image: Mapping[str, str]) -> Ask:
+def needs_of(specs: Mapping[str, str], image: Mapping[str, str]) -> RequestSpec:
     """Traits and aggregates that a flavor's extra specs and an image's properties ask for."""
     required: set[str] = set()
     forbidden: set[str] = set()
@@ -269,4 +269,4 @@ def needs_of(specs: Mapping[str, str], image: Mapping[str, str]) -> Ask:
     wanted = {
         key.removeprefix(prefix): value for key, value in specs.items() if key.startswith(prefix)
     }
-    return Ask({}, "", "", frozenset(required), frozenset(forbidden), wanted, image)
+    return RequestSpec({}, "", "", frozenset(required), frozenset(forbidden), wanted, image)

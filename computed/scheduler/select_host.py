@@ -6,7 +6,7 @@ import sqlalchemy as sa
 
 from computed.db import claims, hosts, servers
 from computed.scheduler import filters
-from computed.scheduler.filters import Ask, Verdict
+from computed.scheduler.filters import RequestSpec, SchedulingResult
 from computed.service import Service
 from computed.tables import host as host_tables
 from computed.tables import server as tables
@@ -17,9 +17,9 @@ from core.sql.rows import Row
 HINTS = ("same_host", "different_host")
 
 
-async def ask_of(
+async def build_request_spec(
     db: Connection, server: Row, *, host: str = "", excluded: frozenset[str] = frozenset()
-) -> Ask:
+) -> RequestSpec:
     """What a server needs of a host."""
     flavor, properties = server["flavor"], server["image"].get("properties", {})
     needs = filters.needs_of(flavor["extra_specs"], properties)
@@ -36,7 +36,7 @@ async def ask_of(
             # others' servers are not there: nobody chooses to be beside a stranger's
             table = servers.TABLE
             where = (table.c.id.in_(ids), table.c.project_id == server["project_id"])
-            held = await rows.rows(db, sa.select(table.c.host).where(*where))
+            held = await rows.fetch_all(db, sa.select(table.c.host).where(*where))
             names = frozenset(str(row["host"]) for row in held if row["host"])
             if hint == "same_host":
                 found = found._replace(same_host=names)
@@ -47,24 +47,26 @@ async def ask_of(
     return found
 
 
-async def _with_group(db: Connection, server: Row, ask: Ask) -> Ask:
+async def _with_group(db: Connection, server: Row, ask: RequestSpec) -> RequestSpec:
     group = await rows.by_id(db, host_tables.server_group, server["group_id"])
     if group is None:
         return ask
     table = servers.TABLE
     same = (table.c.group_id == group["id"], table.c.deleted_us == 0, table.c.id != server["id"])
     held: dict[str, int] = {}
-    for row in await rows.rows(db, sa.select(table.c.host).where(*same)):
+    for row in await rows.fetch_all(db, sa.select(table.c.host).where(*same)):
         if row["host"]:
             held[row["host"]] = held.get(row["host"], 0) + 1
     most = int(group["rules"].get("max_server_per_host", 1))
     return ask._replace(policy=group["policy"], group_hosts=held, group_most=most)
 
 
-async def place(db: Connection, service: Service, server: Row, ask: Ask) -> Verdict:
+async def select_and_claim(
+    db: Connection, service: Service, server: Row, ask: RequestSpec
+) -> SchedulingResult:
     """Choose a host and claim what the server needs of it. The verdict is kept for whoever asks why."""
     verdict = filters.choose(await hosts.views(db, service, ask), ask)
-    await remember(db, service, server["id"], verdict)
+    await record_result(db, service, server["id"], verdict)
     if verdict.host is not None:
         owner = {"project_id": server["project_id"], "user_id": server["user_id"]}
         wanted = {verdict.host.id: dict(ask.resources)}
@@ -75,7 +77,9 @@ async def place(db: Connection, service: Service, server: Row, ask: Ask) -> Verd
 REASONS_KEPT = 200
 
 
-async def remember(db: Connection, service: Service, server_id: str, verdict: Verdict) -> None:
+async def record_result(
+    db: Connection, service: Service, server_id: str, verdict: SchedulingResult
+) -> None:
     """Keep why a server went where it went, or nowhere."""
     table = tables.verdict
     await rows.delete(db, table, table.c.id == server_id)

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, NamedTuple
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.microversion import Version
 from core.api.route import ANY_VERSION, Handler, Route
-from core.api.schema import Check, Shape
+from core.api.schema import Check, ObjectSchema
 
 
 class Action(NamedTuple):
@@ -33,9 +33,9 @@ class Actions:
     def __init__(self, method: str, path: str, actions: Iterable[Action]) -> None:
         self.actions = {action.name: action for action in actions}
         first = next(iter(self.actions.values()))
-        self.route = Route(method, path, first.rule, self.handle, first.success, Shape({}))
+        self.route = Route(method, path, first.rule, self.handle, first.success, ObjectSchema({}))
 
-    async def handle(self, call: Call) -> Any:
+    async def handle(self, call: ApiRequest) -> Any:
         """Find the action a body names, check what it says, and perform it."""
         names = [name for name in call.body if name in self.actions]
         if len(call.body) != 1 or not names:
@@ -50,8 +50,8 @@ class Actions:
         if action.body is not None:
             action.body(call.body[action.name], action.name)
         answer = await action.handler(call)
-        if isinstance(answer, Answer) and answer.status:
+        if isinstance(answer, ApiResponse) and answer.status:
             return answer
-        if isinstance(answer, Answer):
+        if isinstance(answer, ApiResponse):
             return answer._replace(status=action.success)
-        return Answer(answer, action.success)
+        return ApiResponse(answer, action.success)

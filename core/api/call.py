@@ -16,7 +16,7 @@ from core.auth.policy import Policy
 from core.http.server import Request
 
 
-class Answer(NamedTuple):
+class ApiResponse(NamedTuple):
     """A response: `body` is encoded as JSON unless it is None, bytes or an iterator of `length` bytes."""
 
     body: Any = None
@@ -25,7 +25,7 @@ class Answer(NamedTuple):
     length: int | None = None
 
 
-class Call(RequestContext):
+class ApiRequest(RequestContext):
     """A request that has been routed and authenticated."""
 
     def __init__(

@@ -17,7 +17,7 @@ import msgspec
 
 from core.errors import Unavailable, describe
 from core.http.message import header_text
-from core.observability.trace import Asking
+from core.observability.trace import Span
 
 TIMEOUT_S = 60.0
 CONNECT_TIMEOUT_S = 5.0
@@ -101,7 +101,7 @@ class Client:
             raise ValueError("a path or a header of a request holds a line break")
         try:
             async with (
-                Asking(f"{method} {path.partition('?')[0]}", self._authority),
+                Span(f"{method} {path.partition('?')[0]}", self._authority),
                 asyncio.timeout(timeout_s),
             ):
                 return await self._exchange(head.encode("latin-1") + b"\r\n", data, method)

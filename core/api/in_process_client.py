@@ -18,7 +18,7 @@ from core.http.message import Request
 from core.rpc.service_server import CALLER, whole
 
 
-class LocalApps:
+class InProcessClient:
     """The APIs of this process, by prefix. They are added when all of them are there."""
 
     def __init__(self) -> None:

@@ -6,16 +6,16 @@ from collections.abc import Callable, Iterable
 from typing import Any
 from urllib.parse import urlencode
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.query import page_of
 
 PAGE_ROWS_MAX = 10_000
 
-Render = Callable[[Call, dict[str, Any]], dict[str, Any]]
+Render = Callable[[ApiRequest, dict[str, Any]], dict[str, Any]]
 
 
 def collection(
-    call: Call, name: str, rows: Iterable[dict[str, Any]], render: Render, *filters: str
+    call: ApiRequest, name: str, rows: Iterable[dict[str, Any]], render: Render, *filters: str
 ) -> dict[str, Any]:
     """One page of `rows` (sorted by id) under `name`, each as `render` shows it.
 

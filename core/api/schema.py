@@ -21,7 +21,7 @@ ID_PATTERN = r"[a-zA-Z0-9-]+"
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
+class ObjectSchema:
     """An object: its known attributes, those that must be there, and whether others may be."""
 
     attributes: Attributes
@@ -32,7 +32,7 @@ class Shape:
     def __call__(self, value: Any, where: str) -> None:
         """Refuse a value that does not fit."""
         if not isinstance(value, dict):
-            raise wrong(where, value, "is not of type 'object'")
+            raise invalid_field(where, value, "is not of type 'object'")
         for name in self.required:
             if name not in value:
                 raise bad_request(f"'{name}' is a required property of '{where}'")
@@ -48,7 +48,7 @@ class Shape:
                 )
 
 
-def wrong(where: str, value: Any, why: str) -> Exception:
+def invalid_field(where: str, value: Any, why: str) -> Exception:
     """The refusal of one value; long values are cut."""
     shown = repr(value)
     if len(shown) > 80:
@@ -62,15 +62,15 @@ def text(least: int = 0, most: int | None = None, *, pattern: str | None = None)
 
     def check(value: Any, where: str) -> None:
         if not isinstance(value, str):
-            raise wrong(where, value, "is not of type 'string'")
+            raise invalid_field(where, value, "is not of type 'string'")
         if len(value) < least:
-            raise wrong(where, value, "is too short")
+            raise invalid_field(where, value, "is too short")
         if most is not None and len(value) > most:
-            raise wrong(where, value, "is too long")
+            raise invalid_field(where, value, "is too long")
         if compiled is not None and not compiled.fullmatch(value):
-            raise wrong(where, value, "does not match what is allowed")
+            raise invalid_field(where, value, "does not match what is allowed")
         if "\0" in value:
-            raise wrong(where, value, "holds a NUL character")
+            raise invalid_field(where, value, "holds a NUL character")
 
     return check
 
@@ -78,7 +78,7 @@ def text(least: int = 0, most: int | None = None, *, pattern: str | None = None)
 def boolean(value: Any, where: str) -> None:
     """True or False, and nothing that merely reads like it."""
     if not isinstance(value, bool):
-        raise wrong(where, value, "is not of type 'boolean'")
+        raise invalid_field(where, value, "is not of type 'boolean'")
 
 
 def integer(least: int = -INTEGER_MAX, most: int = INTEGER_MAX) -> Check:
@@ -86,9 +86,9 @@ def integer(least: int = -INTEGER_MAX, most: int = INTEGER_MAX) -> Check:
 
     def check(value: Any, where: str) -> None:
         if isinstance(value, bool) or not isinstance(value, int):
-            raise wrong(where, value, "is not of type 'integer'")
+            raise invalid_field(where, value, "is not of type 'integer'")
         if not least <= value <= most:
-            raise wrong(where, value, f"is not between {least} and {most}")
+            raise invalid_field(where, value, f"is not between {least} and {most}")
 
     return check
 
@@ -98,7 +98,7 @@ def choice(*values: str) -> Check:
 
     def check(value: Any, where: str) -> None:
         if not isinstance(value, str) or value not in values:
-            raise wrong(where, value, f"is not one of {list(values)}")
+            raise invalid_field(where, value, f"is not one of {list(values)}")
 
     return check
 
@@ -118,26 +118,26 @@ def array(inner: Check, *, least: int = 0, most: int = 10_000, unique: bool = Fa
 
     def check(value: Any, where: str) -> None:
         if not isinstance(value, list):
-            raise wrong(where, value, "is not of type 'array'")
+            raise invalid_field(where, value, "is not of type 'array'")
         if not least <= len(value) <= most:
-            raise wrong(where, value, f"does not have {least} to {most} items")
+            raise invalid_field(where, value, f"does not have {least} to {most} items")
         for number, item in enumerate(value):
             inner(item, f"{where}[{number}]")
         if unique and len({repr(item) for item in value}) != len(value):
-            raise wrong(where, value, "has non-unique elements")
+            raise invalid_field(where, value, "has non-unique elements")
 
     return check
 
 
-def anything(value: Any, where: str) -> None:
+def any_value(value: Any, where: str) -> None:
     """Whatever JSON can say."""
     del value, where
 
 
-def plain_object(value: Any, where: str) -> None:
+def any_object(value: Any, where: str) -> None:
     """Any object."""
     if not isinstance(value, dict):
-        raise wrong(where, value, "is not of type 'object'")
+        raise invalid_field(where, value, "is not of type 'object'")
 
 
 NAME = text(1, 255, pattern=r"[\s\S]*\S[\s\S]*")

@@ -29,7 +29,7 @@ from core.http.listener import (
     report_failure,
 )
 from core.http.message import Body, Request, Response
-from core.http.websocket import Joining
+from core.http.websocket import WebSocketUpgrade
 
 log = logging.getLogger("ringstack.api_server")
 # What strangers send that is no HTTP is answered 400. In the log it would be a traceback each time, with a header's value in it.
@@ -205,7 +205,7 @@ class ApiConnection(Connection):
                 request.keep_alive = False
                 text = f"{fault[1]}\n".encode()
                 response = Response(fault[0], [("Content-Type", "text/plain")], text)
-            if isinstance(response, Joining):
+            if isinstance(response, WebSocketUpgrade):
                 self._switched = True
                 answer = await response.run(asked)
             else:

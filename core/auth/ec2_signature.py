@@ -22,7 +22,7 @@ ALGORITHM = "AWS4-HMAC-SHA256"
 SKEW_MAX_S = 15 * 60
 
 
-class Described(NamedTuple):
+class SignedRequest(NamedTuple):
     """A signed request as a service describes it."""
 
     access: str
@@ -35,7 +35,7 @@ class Described(NamedTuple):
     body_hash: str
 
 
-def verify(request: Described, secret: str, now_s: int) -> None:
+def verify(request: SignedRequest, secret: str, now_s: int) -> None:
     """Accept a good and timely signature. Raises Refused("BadSignature")."""
     if _is_v4(request):
         _verify_v4(request, secret, now_s)
@@ -60,7 +60,7 @@ def _query(params: Mapping[str, str]) -> str:
     return "&".join(f"{name}={value}" for name, value in pairs)
 
 
-def _is_v4(request: Described) -> bool:
+def _is_v4(request: SignedRequest) -> bool:
     authorization = _lower(request.headers).get("authorization", "")
     return authorization.startswith(ALGORITHM) or request.params.get("X-Amz-Algorithm") == ALGORITHM
 
@@ -78,7 +78,7 @@ def _check_time(text: str, form: str, now_s: int) -> None:
         raise bad("the signature is too old or from the future")
 
 
-def _verify_v2(request: Described, secret: str, now_s: int) -> None:
+def _verify_v2(request: SignedRequest, secret: str, now_s: int) -> None:
     params = {name: value for name, value in request.params.items() if name != "Signature"}
     stamp = params.get("Timestamp", "").partition(".")[0].rstrip("Z")
     _check_time(stamp, "%Y-%m-%dT%H:%M:%S", now_s)
@@ -100,7 +100,7 @@ def _verify_v2(request: Described, secret: str, now_s: int) -> None:
     _compare(matches[0] if matches else "", request.signature)
 
 
-def _verify_v4(request: Described, secret: str, now_s: int) -> None:
+def _verify_v4(request: SignedRequest, secret: str, now_s: int) -> None:
     headers = _lower(request.headers)
     authorization = headers.get("authorization")
     if authorization is not None:

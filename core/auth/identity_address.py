@@ -12,7 +12,7 @@ from core.installation import Config, Installation
 from core.rpc.mtls import Trust
 
 
-class IdentityPlace(NamedTuple):
+class IdentityAddress(NamedTuple):
     """`here`: this node runs the service. `address`: where its followers connect; `trust` for TLS."""
 
     here: bool
@@ -20,13 +20,13 @@ class IdentityPlace(NamedTuple):
     trust: Trust | None
 
 
-def identity_place(installation: Installation, config: Config) -> IdentityPlace:
+def identity_place(installation: Installation, config: Config) -> IdentityAddress:
     """Where the identity service of this node is."""
     if config.cluster_listen is None or config.database:
-        return IdentityPlace(True, installation.api_socket, None)
+        return IdentityAddress(True, installation.api_socket, None)
     trust = Trust(installation.identity)
     roster = trust.roster()
     keeper = roster.member(roster.keeper)
     if keeper is None or keeper.name == config.node:
-        return IdentityPlace(True, installation.api_socket, None)
-    return IdentityPlace(False, keeper.address, trust)
+        return IdentityAddress(True, installation.api_socket, None)
+    return IdentityAddress(False, keeper.address, trust)

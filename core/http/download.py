@@ -13,8 +13,8 @@ from typing import NamedTuple
 from urllib.parse import urljoin
 
 from core.errors import Unavailable
-from core.http.external_client import Outside, chunks_of
-from core.http.ssrf import Place, place, refused
+from core.http.external_client import GuardedClient, chunks_of
+from core.http.ssrf import ParsedUrl, place, refused
 from core.limits import BODY_BYTES_PER_S_MIN, BODY_GRACE_S
 
 REDIRECTS = frozenset({301, 302, 303, 307, 308})
@@ -31,7 +31,7 @@ class Download(NamedTuple):
 class Fetcher:
     """Fetches from where it may connect to."""
 
-    def __init__(self, allowed: Outside) -> None:
+    def __init__(self, allowed: GuardedClient) -> None:
         self._outside = allowed
 
     @contextlib.asynccontextmanager
@@ -65,7 +65,7 @@ async def _paced(chunks: AsyncIterator[bytes]) -> AsyncIterator[bytes]:
         yield chunk
 
 
-def _next(where: Place, location: str) -> Place:
+def _next(where: ParsedUrl, location: str) -> ParsedUrl:
     base = f"{where.scheme}://{where.authority}{where.target}"
     try:
         following = place(urljoin(base, location))

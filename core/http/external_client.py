@@ -1,8 +1,8 @@
 """Requests to servers that are not of this cloud, by aiohttp.
 
-Where users say (`Outside`), they go to addresses that were checked, whatever name led there: the name is resolved once for each
+Where users say (`GuardedClient`), they go to addresses that were checked, whatever name led there: the name is resolved once for each
 request, every address is checked, and the connection goes to the checked address itself; TLS still verifies the name. Where the
-operator says (`OutsideClient`), they go unchecked. No redirect is followed, no cookie kept, no body decompressed.
+operator says (`ExternalClient`), they go unchecked. No redirect is followed, no cookie kept, no body decompressed.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from urllib.request import getproxies, proxy_bypass
 
 from core.api.client import BODY_BYTES_MAX, TIMEOUT_S, Reply
 from core.errors import Unavailable
-from core.http.ssrf import Network, Place, check
-from core.observability.trace import Asking
+from core.http.ssrf import Network, ParsedUrl, check
+from core.observability.trace import Span
 
 if TYPE_CHECKING:
     from aiohttp import ClientResponse  # 8 MB, which only a process that asks somebody shall pay
@@ -107,7 +107,7 @@ def _proxy_for(url: str) -> str | None:
     return proxy if proxy is None or "://" in proxy else f"http://{proxy}"
 
 
-class OutsideClient:
+class ExternalClient:
     """Calls below a base address that the operator chose; `by_proxy`: through the proxy that the environment names."""
 
     def __init__(self, base: str = "", *, by_proxy: bool = False) -> None:
@@ -129,7 +129,7 @@ class OutsideClient:
         proxy = _proxy_for(url) if self._by_proxy else None
         try:
             async with (
-                Asking(f"{method} {path.partition('?')[0]}", self._base or "outside"),
+                Span(f"{method} {path.partition('?')[0]}", self._base or "outside"),
                 asyncio.timeout(timeout_s),
                 _asked(method, url, headers, body, proxy=proxy) as answer,
             ):
@@ -143,7 +143,7 @@ class OutsideClient:
         return Reply(answer.status, told, bytes(found))
 
 
-class Outside:
+class GuardedClient:
     """What is public on the Internet, and the networks that the operator allows besides."""
 
     def __init__(self, allow: Iterable[Network], ports: Container[int]) -> None:
@@ -152,7 +152,7 @@ class Outside:
 
     @contextlib.asynccontextmanager
     async def ask(
-        self, method: str, where: Place, headers: Mapping[str, str], body: bytes | None = None
+        self, method: str, where: ParsedUrl, headers: Mapping[str, str], body: bytes | None = None
     ) -> AsyncIterator[ClientResponse]:
         """An answer whose body is still to come. Raises Refused("BadUrl") and Unavailable."""
         *others, last = await self.resolve(where)
@@ -172,7 +172,7 @@ class Outside:
                         raise
             yield answer
 
-    async def resolve(self, where: Place) -> list[str]:
+    async def resolve(self, where: ParsedUrl) -> list[str]:
         """Addresses that may be connected to. Raises Refused("BadUrl") and Unavailable."""
         loop = asyncio.get_running_loop()
         try:

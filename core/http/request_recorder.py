@@ -8,7 +8,7 @@ from core.env import Env
 from core.http.server import Handler, Request, Response
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
-from core.observability.trace import TRACE, Asking, Trace
+from core.observability.trace import TRACE, Span, Trace
 
 SLOW_S = 0.1
 
@@ -27,7 +27,7 @@ class RequestRecorder:
         loop = asyncio.get_running_loop()
         start_s, wall_us = loop.time(), self._env.wall_us()
         if outer is not None and not outer.is_over:
-            async with Asking(f"{request.method} {request.path}", api):
+            async with Span(f"{request.method} {request.path}", api):
                 response = await handler(request)
         else:
             token = TRACE.set(trace)

@@ -25,7 +25,7 @@ Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
-class Place(NamedTuple):
+class ParsedUrl(NamedTuple):
     """A URL taken apart. `target` is the path and the query; `host` has no brackets."""
 
     scheme: str
@@ -45,7 +45,7 @@ class Place(NamedTuple):
         return host if self.port == PORTS[self.scheme] else f"{host}:{self.port}"
 
 
-def place(url: str) -> Place:
+def place(url: str) -> ParsedUrl:
     """Take a URL apart. Raises Refused("BadUrl")."""
     if len(url) > URL_CHARS_MAX or not all("!" <= char <= "~" for char in url):
         raise refused("the URL is too long, or holds characters that must be escaped")
@@ -60,7 +60,7 @@ def place(url: str) -> Place:
     if not parts.hostname or "@" in parts.netloc or "%" in parts.netloc:
         raise refused("the URL needs a plain host name, and takes no credentials")
     target = (parts.path or "/") + (f"?{parts.query}" if parts.query else "")
-    return Place(scheme, parts.hostname, port or PORTS[scheme], target)
+    return ParsedUrl(scheme, parts.hostname, port or PORTS[scheme], target)
 
 
 def refused(message: str) -> Refused:
@@ -68,7 +68,7 @@ def refused(message: str) -> Refused:
     return Refused("BadUrl", message)
 
 
-def check_literal(where: Place, allow: Iterable[Network], ports: Container[int]) -> None:
+def check_literal(where: ParsedUrl, allow: Iterable[Network], ports: Container[int]) -> None:
     """Refuse what can be refused without asking a name server. Raises Refused("BadUrl")."""
     if where.host.lower().rstrip(".") == "localhost":
         check(ipaddress.ip_address("127.0.0.1"), where.port, allow, ports)

@@ -1,4 +1,4 @@
-"""WebSockets of the control plane: a handler answers with `Joining`, and aiohttp does the rest.
+"""WebSockets of the control plane: a handler answers with `WebSocketUpgrade`, and aiohttp does the rest.
 
 A client that says nothing, not even that it is there, is let go after a minute.
 """
@@ -50,7 +50,7 @@ class WebSocket:
         await self._socket.close(code=code, message=reason.encode())
 
 
-class Joining(Response):
+class WebSocketUpgrade(Response):
     """The answer that makes a WebSocket of a request, with the first of these subprotocols that is offered; `talk` is its other end."""
 
     def __init__(self, talk: Callable[[WebSocket], Awaitable[None]], *subprotocols: str) -> None:

@@ -134,9 +134,9 @@ class JobQueue:
         )
         in_turn = sa.select(free).where(free.c.place <= places)
         held, claimed = Counter(at_work.values()), list[Row]()
-        for row in await rows.rows(db, in_turn.order_by(free.c.place, free.c.created_us)):
+        for row in await rows.fetch_all(db, in_turn.order_by(free.c.place, free.c.created_us)):
             name = self.party_of(row)
-            if not has_place(name, held, places):
+            if not has_free_slot(name, held, places):
                 continue
             held[name] += 1
             del row["place"]
@@ -168,7 +168,9 @@ class JobQueue:
         table, wanted = self.table, {row["id"]: _holder(row) for row in claimed}
         found = sa.select(table).where(table.c.id.in_(wanted.keys()))
         kept = {
-            row["id"] for row in await rows.rows(db, found) if _holder(row) == wanted[row["id"]]
+            row["id"]
+            for row in await rows.fetch_all(db, found)
+            if _holder(row) == wanted[row["id"]]
         }
         if kept:
             renewed = {"lease_us": now_us + LEASE_US}
@@ -228,7 +230,7 @@ class JobQueue:
         return await rows.count(db, self.table)
 
 
-def has_place(party: str, held: Counter[str], places: int) -> bool:
+def has_free_slot(party: str, held: Counter[str], places: int) -> bool:
     """Whether a party (`JobQueue.party_of`) may do one more thing beside what all have `held`. Pure."""
     if not party.startswith(SLOW):
         return has_share(held[party], held.total(), places)

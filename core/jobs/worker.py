@@ -77,7 +77,7 @@ Finish = Callable[[Connection], Awaitable[None]]
 Tidy = Callable[[Connection, int], Awaitable[object]]
 
 
-class LookAgain(Exception):
+class Reschedule(Exception):
     """Raised by a handler whose work goes on elsewhere: the job is free for others meanwhile, holds no place, and nothing has failed."""
 
     def __init__(self, after_s: float) -> None:
@@ -266,7 +266,7 @@ class Worker(Generic[S]):
     async def _attempt(self, handler: JobHandler[S], row: Row) -> None:
         try:
             finish = await self._in_time(handler, row)
-        except LookAgain as again:
+        except Reschedule as again:
             until_us = self._service.now_us() + int(again.after_s * SECOND_US)
             async with self._service.database.write() as db:
                 await self._queue.release(db, row["id"], until_us)

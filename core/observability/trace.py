@@ -75,7 +75,7 @@ def note(text: str) -> None:
 TRACE: ContextVar[Trace | None] = ContextVar("trace", default=None)
 
 
-class Asking:
+class Span:
     """`async with Asking("GET /v1/a", "objects")`: a call of the request at work, if there is one."""
 
     __slots__ = ("_call", "_what", "_where")

@@ -268,7 +268,7 @@ def notice_silence(transport: asyncio.BaseTransport) -> None:
     link.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, SILENCE_S * 1000)
 
 
-class Answering(Protocol):
+class ReplySink(Protocol):
     """What takes the answers to calls."""
 
     def reply(self, call: Frame, status: int, head: bytes = b"", body: Buffer = b"") -> None:

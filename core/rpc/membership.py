@@ -29,7 +29,7 @@ class Member(msgspec.Struct, frozen=True):
     ring_region: int
 
 
-class Roster(msgspec.Struct, frozen=True):
+class Membership(msgspec.Struct, frozen=True):
     """All nodes of the cluster, in the order in which they came, and the names of those removed."""
 
     version: int
@@ -45,7 +45,7 @@ class Roster(msgspec.Struct, frozen=True):
         """A certificate of that name counts."""
         return name not in self.removed and self.member(name) is not None
 
-    def with_member(self, member: Member) -> Roster:
+    def with_member(self, member: Member) -> Membership:
         """The next version, with one node more. Raises Refused, Conflict."""
         check_member(member)
         if member.name in self.removed:
@@ -60,7 +60,7 @@ class Roster(msgspec.Struct, frozen=True):
             self, version=self.version + 1, members=(*self.members, member)
         )
 
-    def with_address(self, name: str, address: str) -> Roster:
+    def with_address(self, name: str, address: str) -> Membership:
         """The next version, in which a node listens elsewhere. Raises NotFound, Refused, Conflict."""
         known = self.member(name)
         if known is None:
@@ -72,7 +72,7 @@ class Roster(msgspec.Struct, frozen=True):
         members = tuple(moved if one.name == name else one for one in self.members)
         return msgspec.structs.replace(self, version=self.version + 1, members=members)
 
-    def without(self, name: str) -> Roster:
+    def without(self, name: str) -> Membership:
         """The next version, in which a node is removed for good. Raises NotFound, Refused."""
         if self.member(name) is None:
             raise NotFound("UnknownNode", f"there is no node {name}")
@@ -102,12 +102,12 @@ def check_member(member: Member) -> None:
 class Signed(NamedTuple):
     """A list and the keeper's signature of it."""
 
-    roster: Roster
+    roster: Membership
     signature: bytes
 
 
 class _Document(msgspec.Struct, frozen=True):
-    roster: Roster
+    roster: Membership
     signature: bytes
 
 
@@ -115,12 +115,12 @@ class _Told(msgspec.Struct, frozen=True):
     roster: msgspec.Raw
 
 
-def signed_bytes(roster: Roster) -> bytes:
+def signed_bytes(roster: Membership) -> bytes:
     """What is signed: the same list gives the same bytes."""
     return PREFIX + msgspec.json.encode(roster)
 
 
-def told_bytes(data: bytes | memoryview) -> bytes:
+def signed_payload(data: bytes | memoryview) -> bytes:
     """What was signed of a file that `decode_signed` takes, with all that the keeper has said."""
     told = msgspec.json.decode(data, type=_Told)
     return PREFIX + msgspec.json.format(bytes(told.roster), indent=-1)

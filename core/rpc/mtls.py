@@ -13,7 +13,7 @@ import ssl
 from pathlib import Path
 
 from core.errors import Corrupt
-from core.rpc.membership import Roster, decode_signed
+from core.rpc.membership import Membership, decode_signed
 
 log = logging.getLogger("ringstack.trust")
 
@@ -30,7 +30,7 @@ class Trust:
     def __init__(self, directory: Path) -> None:
         self.directory = directory
         self._stamp: tuple[int, int] | None = None
-        self._roster: Roster | None = None
+        self._roster: Membership | None = None
         self._admitted: frozenset[str] = frozenset()
         self._client: ssl.SSLContext | None = None
 
@@ -39,7 +39,7 @@ class Trust:
         """This node has a certificate."""
         return (self.directory / CERTIFICATE).exists()
 
-    def roster(self) -> Roster:
+    def roster(self) -> Membership:
         """The newest list of nodes. Raises Corrupt when it is missing or damaged."""
         self.refresh()
         if self._roster is None:

@@ -16,7 +16,7 @@ PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 TIMEOUT_S = 30.0
 
 
-class Done(NamedTuple):
+class CommandResult(NamedTuple):
     """How a tool ended."""
 
     status: int
@@ -24,7 +24,7 @@ class Done(NamedTuple):
     errors: str
 
 
-async def run(*command: str, data: bytes = b"", timeout_s: float = TIMEOUT_S) -> Done:
+async def run(*command: str, data: bytes = b"", timeout_s: float = TIMEOUT_S) -> CommandResult:
     """Run a tool with `data` as its input.
 
     Raises NotFound("NoTool") when it is not installed, Unavailable when it does not end in time.
@@ -53,4 +53,4 @@ async def run(*command: str, data: bytes = b"", timeout_s: float = TIMEOUT_S) ->
                 os.killpg(process.pid, 9)
             await process.wait()
     assert process.returncode is not None
-    return Done(process.returncode, output, errors.decode("utf-8", "replace").strip())
+    return CommandResult(process.returncode, output, errors.decode("utf-8", "replace").strip())

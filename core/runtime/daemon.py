@@ -25,8 +25,8 @@ from core.observability.metrics import Metrics
 from core.rpc.link import FrameServer
 from core.rpc.mtls import Trust
 from core.runtime.daemon_state import WAITING
-from core.runtime.malloc_tuning import give_back_when_quiet
-from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT, go_with_parent
+from core.runtime.malloc_tuning import trim_heap_when_idle
+from core.runtime.parent_death import ALIVE_FD, LISTEN_FD, PARENT, exit_with_parent
 
 READY_FD = "RINGSTACK_READY_FD"
 FOLLOW_S = 0.5
@@ -65,7 +65,7 @@ def report_waiting(dependency: str) -> None:
         os.write(int(fd), WAITING + " ".join(dependency.split())[:300].encode() + b"\n")
 
 
-async def say_alive() -> None:
+async def send_heartbeats() -> None:
     """Tell the supervisor again and again that the event loop goes round."""
     told = os.environ.pop(ALIVE_FD, "")
     if not told:
@@ -79,7 +79,7 @@ async def say_alive() -> None:
         await asyncio.sleep(BEAT_S)
 
 
-async def follow_roster(trust: Trust, server: FrameServer) -> None:
+async def watch_membership(trust: Trust, server: FrameServer) -> None:
     """Cut the links of nodes soon after they were removed."""
     while True:
         await asyncio.sleep(FOLLOW_S)
@@ -87,7 +87,7 @@ async def follow_roster(trust: Trust, server: FrameServer) -> None:
         server.drop_removed()
 
 
-async def until_told(stop: asyncio.Event) -> None:
+async def wait_for_signal(stop: asyncio.Event) -> None:
     """Wait for SIGTERM or SIGINT."""
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):
@@ -118,7 +118,7 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
     # The kernel's parent-death signal follows the thread that started this process. A daemon that
     # an arbitrary program started would stop silently when that thread ends, so it is opt-in.
     if parent := os.environ.get(PARENT):
-        go_with_parent(parent)
+        exit_with_parent(parent)
     sys.setswitchinterval(SWITCH_S)
     _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # of which clients take the most
@@ -128,7 +128,7 @@ def run(main: Callable[[], Awaitable[None]]) -> None:
     async def body() -> None:
         collect_rarely()
         loop = asyncio.get_running_loop()
-        beside = [loop.create_task(say_alive()), loop.create_task(give_back_when_quiet())]
+        beside = [loop.create_task(send_heartbeats()), loop.create_task(trim_heap_when_idle())]
         await main()
         for task in beside:
             task.cancel()

@@ -31,7 +31,7 @@ def cpu_s() -> float:
     return used.ru_utime + used.ru_stime
 
 
-async def give_back_when_quiet() -> None:
+async def trim_heap_when_idle() -> None:
     """For ever: after each time of work, return what is free to the system."""
     before, busy = cpu_s(), True
     while True:

@@ -17,7 +17,7 @@ ALIVE_FD = "RINGSTACK_ALIVE_FD"  # where a daemon says that its event loop goes 
 PR_SET_PDEATHSIG = 1
 
 
-def go_with_parent(parent: str | None) -> None:
+def exit_with_parent(parent: str | None) -> None:
     """Be told to stop when the parent dies; exit now if it has died already."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGTERM)
     if parent is not None and os.getppid() != int(parent):

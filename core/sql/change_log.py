@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 import sqlalchemy as sa
 
-from core.notifier import Feed
+from core.notifier import Notifier
 from core.sql import rows
 from core.sql.columns import number_column, object_column
 from core.sql.database import Connection, Database, after_commit
@@ -40,7 +40,7 @@ class ChangeLog:
     """The changes of one service, as one process knows them. `feed` wakes those who wait in it."""
 
     def __init__(self, database: Database, table: sa.Table) -> None:
-        self.feed = Feed()
+        self.feed = Notifier()
         self._database = database
         self._table = table
         self._last = sa.select(sa.func.max(table.c.number))
@@ -79,7 +79,7 @@ class ChangeLog:
             known = self._changes[-1].number if self._changes else self._since
             async with self._database.read() as db:
                 statement = sa.select(table).where(table.c.number > known)
-                found = await rows.rows(db, statement.order_by(table.c.number))
+                found = await rows.fetch_all(db, statement.order_by(table.c.number))
             self._mark = mark
             if found and found[0]["number"] != known + 1:  # some are forgotten
                 self._changes.clear()

@@ -23,7 +23,7 @@ import sqlalchemy as sa
 from sqlalchemy.ext.asyncio import AsyncConnection, AsyncEngine, create_async_engine
 
 from core.errors import Corrupt, Full, Refused, Unavailable
-from core.observability.trace import Asking
+from core.observability.trace import Span
 from core.sql import sqlite
 from core.sql.clock import Clock
 from core.sql.fair_lock import FairLock
@@ -78,7 +78,7 @@ def changed(db: Connection, kind: str, *names: str) -> None:
     db.info[CHANGED].setdefault(kind, set()).update(names)
 
 
-class Happening(NamedTuple):
+class ResourceEvent(NamedTuple):
     """What has been done (`create`) to a thing of a kind. `row` has its id, and all of it if it is removed."""
 
     kind: str
@@ -88,10 +88,10 @@ class Happening(NamedTuple):
 
 def happened(db: Connection, kind: str, what: str, row: Mapping[str, Any]) -> None:
     """Say that something is done with this write transaction: who keeps account finds it in `happenings` at its end."""
-    db.info[HAPPENED].append(Happening(kind, what, row))
+    db.info[HAPPENED].append(ResourceEvent(kind, what, row))
 
 
-def happenings(db: Connection) -> list[Happening]:
+def happenings(db: Connection) -> list[ResourceEvent]:
     """What this write transaction has done, in order."""
     return list(db.info[HAPPENED])
 
@@ -196,7 +196,7 @@ class Database:
         if (shared := self._shared()) is not None:
             yield shared
             return
-        async with Asking("read", "database"), self._connected() as connection:
+        async with Span("read", "database"), self._connected() as connection:
             if not self.sqlite:
                 await connection.execution_options(isolation_level="REPEATABLE READ")
                 if self._clock.age_s() > CLOCK_OLD_S:
@@ -219,11 +219,11 @@ class Database:
                 raise
             return
         assert self._writer is not asyncio.current_task(), "this task would wait for itself"
-        async with Asking("write", "database"), self._writing, self._connected() as connection:
+        async with Span("write", "database"), self._writing, self._connected() as connection:
             await connection.execution_options(**{WRITE: True})
             connection.info[AFTER] = after = dict[str, Callable[[], None]]()
             connection.info[CHANGED] = changes = dict[str, set[str]]()
-            connection.info[HAPPENED] = told = list[Happening]()
+            connection.info[HAPPENED] = told = list[ResourceEvent]()
             self._writer = asyncio.current_task()
             try:
                 async with connection.begin():

@@ -16,13 +16,17 @@ Row = dict[str, Any]
 ROWS_AT_ONCE = 200
 
 
-async def first(db: Connection, statement: sa.Select[Any], values: Row | None = None) -> Row | None:
+async def fetch_one(
+    db: Connection, statement: sa.Select[Any], values: Row | None = None
+) -> Row | None:
     """First row, or None. `values`: of the statement's parameters."""
     found = (await db.execute(statement, values)).mappings().first()
     return None if found is None else dict(found)
 
 
-async def rows(db: Connection, statement: sa.Select[Any], values: Row | None = None) -> list[Row]:
+async def fetch_all(
+    db: Connection, statement: sa.Select[Any], values: Row | None = None
+) -> list[Row]:
     """All rows. Names are read once: SQLAlchemy's own mappings look them up for each row.
 
     Where there are many, others have their turn in between.
@@ -39,7 +43,7 @@ async def rows(db: Connection, statement: sa.Select[Any], values: Row | None = N
 
 async def by_id(db: Connection, table: sa.Table, name: str) -> Row | None:
     """Row of a primary key, or None."""
-    return await first(db, _by_id(table), {"wanted_id": name})
+    return await fetch_one(db, _by_id(table), {"wanted_id": name})
 
 
 @cache
@@ -48,10 +52,10 @@ def _by_id(table: sa.Table) -> sa.Select[Any]:
     return sa.select(table).where(table.c.id == sa.bindparam("wanted_id"))
 
 
-async def matching(db: Connection, table: sa.Table, **wanted: Any) -> list[Row]:
+async def filter_by(db: Connection, table: sa.Table, **wanted: Any) -> list[Row]:
     """Rows whose columns have these values, in order of their ids."""
     asked = tuple((name, value is None) for name, value in wanted.items())
-    return await rows(db, _matching(table, asked), wanted)
+    return await fetch_all(db, _matching(table, asked), wanted)
 
 
 @cache
@@ -64,11 +68,11 @@ def _matching(table: sa.Table, asked: tuple[tuple[str, bool], ...]) -> sa.Select
     return sa.select(table).where(*conditions).order_by(table.c.id)
 
 
-async def among(
+async def filter_in(
     db: Connection, table: sa.Table, column: str, values: Iterable[str], *order: str
 ) -> list[Row]:
     """Rows that have one of these values in a column, ordered by other columns."""
-    return await rows(db, _among(table, column, order), {"among": list(values)})
+    return await fetch_all(db, _among(table, column, order), {"among": list(values)})
 
 
 @cache
@@ -115,7 +119,7 @@ async def update_where(
     return int((await db.execute(sa.update(table).where(*conditions).values(changes))).rowcount)
 
 
-async def move(db: Connection, table: sa.Table, name: str, event: Step, changes: Row) -> bool:
+async def transition(db: Connection, table: sa.Table, name: str, event: Step, changes: Row) -> bool:
     """Change the status of a row, and other columns with it, if an event may happen in its state; whether it did."""
     same = (table.c.id == name, table.c.status.in_(event.sources))
     return await update_where(db, table, {**changes, "status": event.to}, *same) > 0

@@ -1,6 +1,6 @@
 """States of things as tables: in which states an event may happen, and which state it leads to. Pure.
 
-A service lists the events of a kind of thing (`blockd/states.py`) and changes a status by `core.sql.rows.move` alone: the condition is in the
+A service lists the events of a kind of thing (`blockd/states.py`) and changes a status by `core.sql.rows.transition` alone: the condition is in the
 same statement as the change, so nothing is decided on a state that has passed.
 """
 

@@ -12,7 +12,7 @@ STEP = 20  # pixels between lanes
 HIGH = 36  # of a row
 
 
-class Thing(NamedTuple):
+class TopologyNode(NamedTuple):
     """A network, a router or a server. `places`: networks it is on, with its addresses there; a network is on itself."""
 
     kind: str
@@ -24,7 +24,7 @@ class Thing(NamedTuple):
 class Row(NamedTuple):
     """A thing with its piece of the drawing: lanes that come from above, that go on below, and those that it is on."""
 
-    thing: Thing
+    thing: TopologyNode
     above: tuple[int, ...]
     below: tuple[int, ...]
     dots: tuple[int, ...]
@@ -54,12 +54,12 @@ def _x(lane: int) -> int:
     return STEP // 2 + STEP * lane
 
 
-def things(
+def topology_nodes(
     networks: Sequence[Mapping[str, Any]],
     routers: Sequence[Mapping[str, Any]],
     ports: Sequence[Mapping[str, Any]],
     servers: Sequence[Mapping[str, Any]],
-) -> list[Thing]:
+) -> list[TopologyNode]:
     """What there is to draw, from the answers of the APIs; networks that only others are on are left out with them."""
     places: dict[str, dict[str, list[str]]] = {}
     for port in ports:
@@ -72,7 +72,7 @@ def things(
             found = [one["ip_address"] for one in gateway.get("external_fixed_ips", [])]
             places.setdefault(router["id"], {})[gateway["network_id"]] = found
     made = [
-        Thing(
+        TopologyNode(
             "outside" if one["router:external"] else "network",
             one["id"],
             one["name"],
@@ -81,11 +81,13 @@ def things(
         for one in networks
     ]
     for kind, some in (("router", routers), ("server", servers)):
-        made += [Thing(kind, one["id"], one["name"], places.get(one["id"], {})) for one in some]
+        made += [
+            TopologyNode(kind, one["id"], one["name"], places.get(one["id"], {})) for one in some
+        ]
     return made
 
 
-def ordered(found: Sequence[Thing]) -> list[Thing]:
+def ordered(found: Sequence[TopologyNode]) -> list[TopologyNode]:
     """Outside first; each network is followed by what has all its networks by then, routers before servers."""
     kinds = ("outside", "network", "router", "server")
     sorted_ones = sorted(
@@ -93,8 +95,8 @@ def ordered(found: Sequence[Thing]) -> list[Thing]:
     )
     networks = [one for one in sorted_ones if one.id in one.places]
     begins = {one.id: index for index, one in enumerate(networks)}
-    groups: list[list[Thing]] = [[one] for one in networks]
-    alone: list[Thing] = []
+    groups: list[list[TopologyNode]] = [[one] for one in networks]
+    alone: list[TopologyNode] = []
     for one in sorted_ones:
         if one.id not in begins:
             known = [begins[name] for name in one.places if name in begins]
@@ -102,7 +104,7 @@ def ordered(found: Sequence[Thing]) -> list[Thing]:
     return [one for group in groups for one in group] + alone
 
 
-def drawn(found: Sequence[Thing]) -> list[Row]:
+def drawn(found: Sequence[TopologyNode]) -> list[Row]:
     """The rows of the drawing, from top to bottom."""
     rows = ordered(found)
     first = {one.id: index for index, one in enumerate(rows) if one.id in one.places}

@@ -10,7 +10,7 @@ NAME_CHARS = 18
 DRAWN_MAX = 60
 
 
-class Place(NamedTuple):
+class NodePosition(NamedTuple):
     """A resource in the drawing: where its dot is, and how it stands."""
 
     x: int
@@ -25,7 +25,7 @@ class Layers(NamedTuple):
 
     width: int
     height: int
-    places: list[Place]
+    places: list[NodePosition]
     lines: list[str]
 
 
@@ -44,7 +44,7 @@ def drawing(resources: Sequence[Mapping[str, Any]]) -> Layers | None:
         heights = [(_height(needs[name], rows, at), name) for at, name in enumerate(column)]
         rows |= {name: row for row, (_, name) in enumerate(sorted(heights))}
     places = {
-        name: Place(
+        name: NodePosition(
             10 + WIDE * at,
             HIGH // 2 + HIGH * rows[name],
             name,
@@ -94,7 +94,7 @@ def _near(needs: Mapping[str, set[str]], name: str) -> set[str]:
     return needs[name] - through
 
 
-def _line(begin: Place, end: Place) -> str:
+def _line(begin: NodePosition, end: NodePosition) -> str:
     """A curve from dot to dot that leaves and arrives level."""
     middle = (begin.x + end.x) // 2
     return f"M{begin.x} {begin.y}C{middle} {begin.y} {middle} {end.y} {end.x} {end.y}"

@@ -5,11 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 from core.api import body
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 
 
-def decoded(call: Call) -> Any:
+def decoded(call: ApiRequest) -> Any:
     """Whatever JSON the body is. Raises Fault 400."""
     if not call.raw:
         raise bad_request("Body expected in request.")
@@ -19,7 +19,7 @@ def decoded(call: Call) -> Any:
         raise bad_request("Malformed JSON in request body.") from None
 
 
-def json_object(call: Call) -> dict[str, Any]:
+def json_object(call: ApiRequest) -> dict[str, Any]:
     """The body when it is an object. Raises Fault 400."""
     found = decoded(call)
     if not isinstance(found, dict):
@@ -27,6 +27,6 @@ def json_object(call: Call) -> dict[str, Any]:
     return found
 
 
-def kind(call: Call) -> str:
+def kind(call: ApiRequest) -> str:
     """The media type of the body, without parameters."""
     return (call.request.header("content-type") or "").partition(";")[0].strip().lower()

@@ -6,15 +6,15 @@ import re
 from collections.abc import AsyncIterator
 from typing import NamedTuple
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
 from core.sql.rows import Row
 from imaged import access, limits, quota, states
 from imaged.api.body import kind
 from imaged.content import Contents
-from imaged.ingest.upload import Claim, Intake
-from imaged.service import STORE, Library
+from imaged.ingest.upload import Claim, Uploader
+from imaged.service import STORE, Service
 
 OCTETS = "application/octet-stream"
 RANGE = re.compile(r"bytes=(\d{0,18})-(\d{0,18})")
@@ -67,7 +67,7 @@ def unsatisfiable(size: int) -> Fault:
 class Data:
     """Uploads and downloads."""
 
-    def __init__(self, library: Library, contents: Contents, intake: Intake) -> None:
+    def __init__(self, library: Service, contents: Contents, intake: Uploader) -> None:
         self._library = library
         self._contents = contents
         self._intake = intake
@@ -81,7 +81,7 @@ class Data:
             Route("PUT", f"{one}/stage", "modify_image", self.stage, 204, streams=True),
         ]
 
-    async def upload(self, call: Call) -> None:
+    async def upload(self, call: ApiRequest) -> None:
         """Take the bytes and make the image active."""
         store = call.request.header("x-image-meta-store") or STORE
         if store != STORE:
@@ -90,13 +90,13 @@ class Data:
         claim = await self._claimed(call, states.SAVING, size)
         await self._intake.upload(claim, aiter(call.request.body), size)
 
-    async def stage(self, call: Call) -> None:
+    async def stage(self, call: ApiRequest) -> None:
         """Take the bytes and keep them until they are imported."""
         size = announced(call)
         claim = await self._claimed(call, states.UPLOADING, size)
         await self._intake.stage(claim, aiter(call.request.body), size)
 
-    async def _claimed(self, call: Call, status: str, size: int | None) -> Claim:
+    async def _claimed(self, call: ApiRequest, status: str, size: int | None) -> Claim:
         call.absence_is_open = True
         if kind(call) != OCTETS:
             raise Fault(415, f"Content type must be {OCTETS}")
@@ -110,7 +110,7 @@ class Data:
             _check_described(found.row, status)
             return await self._intake.claim(db, found.row, status)
 
-    async def download(self, call: Call) -> Answer:
+    async def download(self, call: ApiRequest) -> ApiResponse:
         """The bytes, or a run of them; 204 as long as there are none."""
         async with self._library.database.read() as db:
             found = await access.seen(call, db)
@@ -128,10 +128,10 @@ class Data:
                 if store.strip() not in {STORE, ""}:
                     raise bad_request(f"Store '{store.strip()[:80]}' is not configured.")
         if row["status"] not in states.READABLE:
-            return Answer(status=204)
+            return ApiResponse(status=204)
         return self._streamed(call, row)
 
-    def _streamed(self, call: Call, row: Row) -> Answer:
+    def _streamed(self, call: ApiRequest, row: Row) -> ApiResponse:
         request = call.request
         part = part_of(row["size"], request.header("range"), request.header("content-range"))
         headers = [("Content-Type", OCTETS), ("Accept-Ranges", "bytes")]
@@ -143,10 +143,10 @@ class Data:
             headers.append(("Content-Range", f"bytes {part.offset}-{last}/{row['size']}"))
             status = 206
         body: AsyncIterator[bytes] = self._contents.read(row["volume_id"], part.offset, part.length)
-        return Answer(body, status, tuple(headers), part.length)
+        return ApiResponse(body, status, tuple(headers), part.length)
 
 
-def announced(call: Call) -> int | None:
+def announced(call: ApiRequest) -> int | None:
     """Bytes that an upload says it has. Raises Fault 400."""
     text = call.request.header("x-openstack-image-size")
     if text is None:

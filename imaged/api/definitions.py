@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, forbidden
 from core.api.route import Route
 from core.sql.database import Connection
@@ -13,7 +13,7 @@ from imaged.api.metadefs import checked, object_shown, open_namespace
 from imaged.metadefs import db as metadefs_db
 from imaged.metadefs.db import DEFINITIONS, OBJECT, PROPERTY, TAG
 from imaged.metadefs.schemas import CHECK_ATTRIBUTE, CHECK_OBJECT, CHECK_TAG, CHECK_TAGS
-from imaged.service import Library
+from imaged.service import Service
 
 TOP = "/v2/metadefs/namespaces/{namespace}"
 
@@ -21,21 +21,21 @@ TOP = "/v2/metadefs/namespaces/{namespace}"
 class Definitions:
     """Operations that all kinds of definitions share."""
 
-    def __init__(self, library: Library) -> None:
+    def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
-    async def _listed(self, call: Call, kind: str) -> tuple[Row, list[Row]]:
+    async def _listed(self, call: ApiRequest, kind: str) -> tuple[Row, list[Row]]:
         async with self._database.read() as db:
             within = await open_namespace(call, db)
             return within, await metadefs_db.defined(db, within["id"], kind)
 
-    async def _shown(self, call: Call, kind: str, name: str) -> tuple[Row, Row]:
+    async def _shown(self, call: ApiRequest, kind: str, name: str) -> tuple[Row, Row]:
         async with self._database.read() as db:
             within = await open_namespace(call, db)
             return within, await metadefs_db.definition(db, within, kind, name)
 
-    async def _made(self, call: Call, kind: str, body: dict[str, Any]) -> tuple[Row, Row]:
+    async def _made(self, call: ApiRequest, kind: str, body: dict[str, Any]) -> tuple[Row, Row]:
         async with self._database.write() as db:
             within = await open_namespace(call, db)
             return within, await self._add(db, within, kind, body)
@@ -48,21 +48,21 @@ class Definitions:
         return row
 
     async def _remade(
-        self, call: Call, kind: str, name: str, body: dict[str, Any]
+        self, call: ApiRequest, kind: str, name: str, body: dict[str, Any]
     ) -> tuple[Row, Row]:
         async with self._database.write() as db:
             within = await open_namespace(call, db)
             old = await metadefs_db.definition(db, within, kind, name)
             return within, await metadefs_db.redefine(db, within, old, body, self._library.now_us())
 
-    async def _removed(self, call: Call, kind: str, name: str) -> None:
+    async def _removed(self, call: ApiRequest, kind: str, name: str) -> None:
         async with self._database.write() as db:
             within = await open_namespace(call, db)
             _check_open(within)
             row = await metadefs_db.definition(db, within, kind, name)
             await metadefs_db.undefine(db, DEFINITIONS.c.id == row["id"])
 
-    async def _emptied(self, call: Call, kind: str) -> None:
+    async def _emptied(self, call: ApiRequest, kind: str) -> None:
         async with self._database.write() as db:
             within = await open_namespace(call, db, rule="delete_metadef_namespace")
             _check_open(within)
@@ -84,33 +84,33 @@ class Objects(Definitions):
             Route("DELETE", one, "delete_metadef_object", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All objects."""
         within, found = await self._listed(call, OBJECT)
         shown = [object_shown(within["namespace"], row) for row in found]
         return {"objects": shown, "schema": "v2/schemas/metadefs/objects"}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One object."""
         within, row = await self._shown(call, OBJECT, call.variables["object_name"])
         return object_shown(within["namespace"], row)
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Define an object."""
         within, row = await self._made(call, OBJECT, checked(call, CHECK_OBJECT))
         return object_shown(within["namespace"], row)
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace an object."""
         body = checked(call, CHECK_OBJECT)
         within, row = await self._remade(call, OBJECT, call.variables["object_name"], body)
         return object_shown(within["namespace"], row)
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove an object."""
         await self._removed(call, OBJECT, call.variables["object_name"])
 
-    async def empty(self, call: Call) -> None:
+    async def empty(self, call: ApiRequest) -> None:
         """Remove all objects."""
         await self._emptied(call, OBJECT)
 
@@ -130,12 +130,12 @@ class Properties(Definitions):
             Route("DELETE", one, "remove_metadef_property", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All properties by name."""
         _, found = await self._listed(call, PROPERTY)
         return {"properties": {row["name"]: row["body"] for row in found}}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One property; with `resource_type`, under the name that it has there."""
         name, kind = call.variables["property_name"], call.query.get("resource_type")
         if kind is not None:
@@ -153,22 +153,22 @@ class Properties(Definitions):
         _, row = await self._shown(call, PROPERTY, name)
         return {"name": row["name"], **row["body"]}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Define a property."""
         _, row = await self._made(call, PROPERTY, checked(call, CHECK_ATTRIBUTE))
         return {"name": row["name"], **row["body"]}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace a property."""
         body = checked(call, CHECK_ATTRIBUTE)
         _, row = await self._remade(call, PROPERTY, call.variables["property_name"], body)
         return {"name": row["name"], **row["body"]}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a property."""
         await self._removed(call, PROPERTY, call.variables["property_name"])
 
-    async def empty(self, call: Call) -> None:
+    async def empty(self, call: ApiRequest) -> None:
         """Remove all properties."""
         await self._emptied(call, PROPERTY)
 
@@ -189,12 +189,12 @@ class MetadefTags(Definitions):
             Route("DELETE", one, "delete_metadef_tag", self.delete, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All tags, the newest first."""
         _, found = await self._listed(call, TAG)
         return {"tags": [{"name": row["name"]} for row in reversed(found)]}
 
-    async def replace(self, call: Call) -> Answer:
+    async def replace(self, call: ApiRequest) -> ApiResponse:
         """Put these tags in the place of all (or, with `X-OpenStack-Append`, beside them)."""
         body = checked(call, CHECK_TAGS)
         names = [tag["name"] for tag in body["tags"]]
@@ -207,28 +207,28 @@ class MetadefTags(Definitions):
                 await metadefs_db.undefine_all(db, within["id"], TAG)
             for name in names:
                 await self._add(db, within, TAG, {"name": name})
-        return Answer({"tags": [{"name": name} for name in names]})
+        return ApiResponse({"tags": [{"name": name} for name in names]})
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One tag."""
         return _tag((await self._shown(call, TAG, call.variables["tag_name"]))[1])
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Define a tag."""
         body = {"name": call.variables["tag_name"]}
         CHECK_TAG(body, "")
         return _tag((await self._made(call, TAG, body))[1])
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Rename a tag."""
         body = checked(call, CHECK_TAG)
         return _tag((await self._remade(call, TAG, call.variables["tag_name"], body))[1])
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a tag."""
         await self._removed(call, TAG, call.variables["tag_name"])
 
-    async def empty(self, call: Call) -> None:
+    async def empty(self, call: ApiRequest) -> None:
         """Remove all tags."""
         await self._emptied(call, TAG)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import urlencode
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request, forbidden
 from core.api.route import Route
 from core.sql.rows import Row
@@ -13,16 +13,16 @@ from imaged import access, listing, states
 from imaged.api import view
 from imaged.api.body import decoded, json_object, kind
 from imaged.db import images, registry, tasks
-from imaged.db.images import Seen
+from imaged.db.images import VisibleImage
 from imaged.ingest.importer import METHODS
 from imaged.patch import parse
-from imaged.service import STORE, Library
+from imaged.service import STORE, Service
 
 
 class Images:
     """Operations on images as records."""
 
-    def __init__(self, library: Library) -> None:
+    def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
@@ -40,10 +40,10 @@ class Images:
             Route("POST", f"{one}/actions/reactivate", "reactivate", self.reactivate, 204),
         ]
 
-    def _shown(self, call: Call, row: Row) -> dict[str, Any]:
+    def _shown(self, call: ApiRequest, row: Row) -> dict[str, Any]:
         return view.image(row, self._library.settings.property_protection, call.identity.roles)
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Images that the caller sees, a page at a time."""
         call.allow(None, {"project_id": call.identity.project_id})
         wanted = listing.wanted(call.query)
@@ -53,7 +53,7 @@ class Images:
         shown = [
             self._shown(call, row)
             for row in page.rows
-            if access.may(call, Seen(row, row["id"] in shared), "get_image")
+            if access.may(call, VisibleImage(row, row["id"] in shared), "get_image")
         ]
         fields = [field for field in call.query.fields if field[0] != "marker"]
         body = {"images": shown, "schema": "/v2/schemas/images", "first": _link(fields)}
@@ -61,7 +61,7 @@ class Images:
             body["next"] = _link([*fields, ("marker", page.next)])
         return body
 
-    async def create(self, call: Call) -> Answer:
+    async def create(self, call: ApiRequest) -> ApiResponse:
         """Register an image; its bytes come later."""
         given = json_object(call)
         async with self._database.write() as db:
@@ -71,15 +71,15 @@ class Images:
             ("OpenStack-image-import-methods", ",".join(METHODS)),
             ("OpenStack-image-store-ids", STORE),
         )
-        return Answer(self._shown(call, row), headers=headers)
+        return ApiResponse(self._shown(call, row), headers=headers)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One image."""
         async with self._database.read() as db:
             found = await access.open_image(call, db)
         return self._shown(call, found.row)
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change an image by JSON patch."""
         changes = parse(kind(call), decoded(call))
         async with self._database.write() as db:
@@ -87,7 +87,7 @@ class Images:
             row = await registry.change(db, self._library, call, found, changes)
         return self._shown(call, row)
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Delete an image; its bytes go once no upload of them is under way."""
         async with self._database.write() as db:
             found = await access.open_image(call, db)
@@ -97,7 +97,7 @@ class Images:
                 access.check_touch(self._library, call, "delete", name)
             await registry.delete(db, self._library, found.row)
 
-    async def tasks(self, call: Call) -> dict[str, Any]:
+    async def tasks(self, call: ApiRequest) -> dict[str, Any]:
         """Import tasks of an image, for whoever began them: they name where its bytes are from, with what opens that.
 
         The image's owner sees the others as well, without that.
@@ -114,15 +114,15 @@ class Images:
                 shown.append({**view.image_task(row), "input": {}})
         return {"tasks": shown}
 
-    async def deactivate(self, call: Call) -> None:
+    async def deactivate(self, call: ApiRequest) -> None:
         """Nobody but administrators may download it."""
         await self._switch(call, states.ACTIVE, states.DEACTIVATED)
 
-    async def reactivate(self, call: Call) -> None:
+    async def reactivate(self, call: ApiRequest) -> None:
         """Everybody may download it again."""
         await self._switch(call, states.DEACTIVATED, states.ACTIVE)
 
-    async def _switch(self, call: Call, status: str, to: str) -> None:
+    async def _switch(self, call: ApiRequest, status: str, to: str) -> None:
         async with self._database.write() as db:
             found = await access.open_image(call, db)
             if found.row["status"] == to:

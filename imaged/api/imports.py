@@ -12,7 +12,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from core.api.app import uuid_text
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
 from core.errors import NotFound, Refused
@@ -23,10 +23,10 @@ from imaged import access, job_queue, limits, locations, quota, states
 from imaged.api.body import json_object
 from imaged.content import HASH_ALGORITHM, SCHEME
 from imaged.db import images, tasks
-from imaged.db.images import Seen
+from imaged.db.images import VisibleImage
 from imaged.ingest.importer import COPY, DIRECT, METHODS, WEB
 from imaged.locations import Location
-from imaged.service import STORE, Library
+from imaged.service import STORE, Service
 from volume.contract import BLOCK_STORAGE
 
 HEX = re.compile(r"[0-9a-f]{128}")
@@ -36,7 +36,7 @@ WAIT = {DIRECT: states.UPLOADING, WEB: states.QUEUED, COPY: states.ACTIVE}
 class Imports:
     """Imports and locations."""
 
-    def __init__(self, library: Library) -> None:
+    def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
@@ -53,7 +53,7 @@ class Imports:
             ),
         ]
 
-    async def start(self, call: Call) -> Answer:
+    async def start(self, call: ApiRequest) -> ApiResponse:
         """Begin an import; the image's tasks say how it goes."""
         call.absence_is_open = True
         body = json_object(call)
@@ -66,11 +66,11 @@ class Imports:
         if method == COPY:
             async with self._database.write() as db:
                 await rows.update(db, images.TABLE, found.row["id"], {"failed_import": ""})
-            return Answer(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
+            return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
         if method == WEB:
             self._check_url(url)
         await self._queue(call, found, body)
-        return Answer(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
+        return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
 
     def _check_url(self, url: str) -> None:
         settings = self._library.settings
@@ -81,7 +81,7 @@ class Imports:
                 f"URI for web-download does not pass filtering: {url[:500]} ({error.message})"
             ) from None
 
-    async def _queue(self, call: Call, found: Seen, body: dict[str, Any]) -> None:
+    async def _queue(self, call: ApiRequest, found: VisibleImage, body: dict[str, Any]) -> None:
         task = self._task(call, tasks.IMAGE_IMPORT, found.row["id"], body)
         async with self._database.write() as db:
             row = await images.get(db, found.row["id"])
@@ -96,7 +96,7 @@ class Imports:
             job = job_queue.job(library, job_queue.IMPORT, row["id"], row["owner"], task_id=task_id)
             await job_queue.add(db, library, job)
 
-    def _task(self, call: Call, kind: str, image_id: str, body: dict[str, Any]) -> Row:
+    def _task(self, call: ApiRequest, kind: str, image_id: str, body: dict[str, Any]) -> Row:
         given = {"image_id": image_id, "import_req": body, "backend": [STORE]}
         return {
             **tasks.new_row(
@@ -110,7 +110,7 @@ class Imports:
             "image_id": image_id,
         }
 
-    async def locations(self, call: Call) -> list[dict[str, Any]]:
+    async def locations(self, call: ApiRequest) -> list[dict[str, Any]]:
         """Where the bytes are: the image itself and, last, the form that a volume begins from.
 
         Asking makes that form and waits for it. Raises Fault 409 when there can be none.
@@ -119,7 +119,7 @@ class Imports:
             found = await access.open_image(call, db)
         return locations.shown(await locations.with_boot_form(self._library, found.row))
 
-    async def add_location(self, call: Call) -> Answer:
+    async def add_location(self, call: ApiRequest) -> ApiResponse:
         """Make an image of a frozen volume; nothing is copied, and its hash follows.
 
         As the Image API's guide on locations has it: active as soon as it has its contents, or, when the caller says what the
@@ -141,7 +141,7 @@ class Imports:
                 request_id=call.request_id,
                 validation=validation,
             )
-        return Answer(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
+        return ApiResponse(b"", headers=(("Content-Type", "text/html; charset=UTF-8"),))
 
     async def _check_there(self, source: Location) -> None:
         """What is certainly wrong is said at once. Raises Fault 400."""
@@ -151,7 +151,7 @@ class Imports:
                 return
         raise bad_request("There is no such frozen volume.")
 
-    async def boot_form(self, call: Call) -> dict[str, Any]:
+    async def boot_form(self, call: ApiRequest) -> dict[str, Any]:
         """Ask for the form that a volume begins from; `ready`, `wanted` or `impossible`, with its locations."""
         async with self._database.write() as db:
             found = await access.open_image(call, db)
@@ -163,7 +163,7 @@ class Imports:
                 await locations.want_boot_form(db, self._library, row)
         return {"boot_form": state, "locations": locations.shown({**row, "boot_form": state})}
 
-    async def leave(self, call: Call) -> None:
+    async def leave(self, call: ApiRequest) -> None:
         """Take an image out of a store: it is in one only, and must be in one."""
         async with self._database.read() as db:
             found = await access.open_image(call, db)
@@ -224,7 +224,7 @@ def _check_stores(body: dict[str, Any], method: str) -> None:
         raise bad_request(f"Image is already present at store '{STORE}'")
 
 
-def _ours(call: Call, body: dict[str, Any]) -> Location:
+def _ours(call: ApiRequest, body: dict[str, Any]) -> Location:
     url = body.get("url")
     if not isinstance(url, str):
         raise bad_request("'url' is a required property")

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.route import OWN, PUBLIC, Route
 from imaged import limits, quota
 from imaged.db import images
 from imaged.ingest.importer import METHODS
-from imaged.service import STORE, Library
+from imaged.service import STORE, Service
 
 CURRENT = "v2.17"
 SUPPORTED = tuple(f"v2.{minor}" for minor in (15, 13, 12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 2, 1, 0))
@@ -18,7 +18,7 @@ SUPPORTED = tuple(f"v2.{minor}" for minor in (15, 13, 12, 11, 10, 9, 8, 7, 6, 5,
 class Info:
     """Discovery of methods, stores, usage and versions."""
 
-    def __init__(self, library: Library) -> None:
+    def __init__(self, library: Service) -> None:
         self._library = library
 
     def routes(self) -> list[Route]:
@@ -33,20 +33,20 @@ class Info:
             Route("GET", "/v2/info/usage", OWN, self.usage),
         ]
 
-    def _versions(self, call: Call) -> dict[str, Any]:
+    def _versions(self, call: ApiRequest) -> dict[str, Any]:
         links = [{"rel": "self", "href": call.url("v2") + "/"}]
         rows = [(CURRENT, "CURRENT"), *((name, "SUPPORTED") for name in SUPPORTED)]
         return {"versions": [{"id": name, "status": state, "links": links} for name, state in rows]}
 
-    async def choices(self, call: Call) -> Answer:
+    async def choices(self, call: ApiRequest) -> ApiResponse:
         """All versions, as several to choose from."""
-        return Answer(self._versions(call), 300)
+        return ApiResponse(self._versions(call), 300)
 
-    async def versions(self, call: Call) -> dict[str, Any]:
+    async def versions(self, call: ApiRequest) -> dict[str, Any]:
         """All versions."""
         return self._versions(call)
 
-    async def methods(self, call: Call) -> dict[str, Any]:
+    async def methods(self, call: ApiRequest) -> dict[str, Any]:
         """Import methods."""
         del call
         value = {
@@ -56,19 +56,19 @@ class Info:
         }
         return {"import-methods": value}
 
-    async def stores(self, call: Call) -> dict[str, Any]:
+    async def stores(self, call: ApiRequest) -> dict[str, Any]:
         """The one store."""
         del call
         return {"stores": [_store()]}
 
-    async def stores_detail(self, call: Call) -> dict[str, Any]:
+    async def stores_detail(self, call: ApiRequest) -> dict[str, Any]:
         """The one store, with what there is to know about it."""
         call.allow()
         properties = {"chunk_size": 4 << 20, "thin_provisioning": True}
         detail = {**_store(), "type": "ringstack", "weight": 0, "properties": properties}
         return {"stores": [detail]}
 
-    async def usage(self, call: Call) -> dict[str, Any]:
+    async def usage(self, call: ApiRequest) -> dict[str, Any]:
         """What the caller's project uses of its limits."""
         project_id = call.identity.project_id
         if not project_id:

@@ -6,7 +6,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request, conflict, forbidden
 from core.api.route import Route
 from core.sql import rows
@@ -17,8 +17,8 @@ from imaged.api import view
 from imaged.api.body import json_object
 from imaged.attributes import NAME_CHARS_MAX, TAG_COUNT_MAX, unique
 from imaged.db import images
-from imaged.db.images import MEMBERS, Seen
-from imaged.service import Library
+from imaged.db.images import MEMBERS, VisibleImage
+from imaged.service import Service
 
 STATUSES = ("pending", "accepted", "rejected")
 
@@ -26,7 +26,7 @@ STATUSES = ("pending", "accepted", "rejected")
 class Members:
     """Operations on members of images."""
 
-    def __init__(self, library: Library) -> None:
+    def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
@@ -42,30 +42,30 @@ class Members:
             Route("DELETE", one, "delete_member", self.delete, 204),
         ]
 
-    async def _open(self, call: Call, db: Connection) -> Seen:
+    async def _open(self, call: ApiRequest, db: Connection) -> VisibleImage:
         found = await access.seen(call, db)
         if found.row["visibility"] != "shared":
             raise forbidden("Only shared images have members.")
         access.allow(call, found)
         return found
 
-    def _sees_itself_alone(self, call: Call, found: Seen) -> bool:
+    def _sees_itself_alone(self, call: ApiRequest, found: VisibleImage) -> bool:
         """A member learns nothing of others, unless it is the image's own project or an administrator asks."""
         own = found.row["owner"] == call.identity.project_id
         return found.member and not own and not access.sees_everything(call)
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Members of an image; a member sees itself alone."""
         async with self._database.read() as db:
             found = await self._open(call, db)
             statement = sa.select(MEMBERS).where(MEMBERS.c.image_id == found.row["id"])
-            members = await rows.rows(db, statement.order_by(MEMBERS.c.created_us))
+            members = await rows.fetch_all(db, statement.order_by(MEMBERS.c.created_us))
         if self._sees_itself_alone(call, found):
             members = [row for row in members if row["member_id"] == call.identity.project_id]
         shown = [view.member(row) for row in members]
         return {"members": shown, "schema": "/v2/schemas/members"}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Share an image with a project."""
         member_id = json_object(call).get("member")
         if not isinstance(member_id, str) or not 0 < len(member_id) <= NAME_CHARS_MAX:
@@ -90,7 +90,7 @@ class Members:
             await rows.insert(db, MEMBERS, row)
         return view.member(row)
 
-    async def _one(self, call: Call, db: Connection) -> Row:
+    async def _one(self, call: ApiRequest, db: Connection) -> Row:
         found = await self._open(call, db)
         member_id = call.variables["member_id"]
         row = await images.membership(db, found.row["id"], member_id)
@@ -101,12 +101,12 @@ class Members:
             )
         return row
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One member."""
         async with self._database.read() as db:
             return view.member(await self._one(call, db))
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """A member says whether it wants the image in its lists."""
         status = json_object(call).get("status")
         if status not in STATUSES:
@@ -120,7 +120,7 @@ class Members:
             await rows.update(db, MEMBERS, row["id"], changes)
         return view.member({**row, **changes})
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Share it no longer."""
         async with self._database.write() as db:
             row = await self._one(call, db)
@@ -130,7 +130,7 @@ class Members:
 class Tags:
     """Tags of images, one at a time."""
 
-    def __init__(self, library: Library) -> None:
+    def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
@@ -142,7 +142,7 @@ class Tags:
             Route("DELETE", one, "modify_image", self.remove, 204),
         ]
 
-    async def add(self, call: Call) -> None:
+    async def add(self, call: ApiRequest) -> None:
         """Put an image under a tag."""
         tag = call.variables["tag_value"]
         if len(tag) > NAME_CHARS_MAX:
@@ -156,7 +156,7 @@ class Tags:
                 raise Fault(413, f"An image has at most {TAG_COUNT_MAX} tags.")
             await images.change(db, row, self._library.now_us(), tags=unique([*tags, tag]))
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """Take a tag off."""
         tag = call.variables["tag_value"]
         async with self._database.write() as db:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import urlencode
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request, forbidden
 from core.api.route import Route
 from core.sql import rows
@@ -19,7 +19,7 @@ from imaged.api.body import json_object
 from imaged.metadefs import db as metadefs_db
 from imaged.metadefs.db import COLUMNS, OBJECT, PROPERTY, TAG
 from imaged.metadefs.schemas import CHECK_ASSOCIATION, CHECK_NAMESPACE
-from imaged.service import Library
+from imaged.service import Service
 
 READ_ONLY = ("self", "schema", "created_at", "updated_at")
 SORT_KEYS = {name: name for name in ("namespace", "id")} | {
@@ -28,7 +28,7 @@ SORT_KEYS = {name: name for name in ("namespace", "id")} | {
 }
 
 
-def checked(call: Call, check: Any) -> dict[str, Any]:
+def checked(call: ApiRequest, check: Any) -> dict[str, Any]:
     """The body, without what clients send back of what they were shown. Raises Fault 400 or 403."""
     body = json_object(call)
     for name in READ_ONLY:
@@ -43,7 +43,7 @@ def about(row: Row) -> Row:
     return {"project_id": row["owner"], "visibility": row["visibility"]}
 
 
-async def open_namespace(call: Call, db: Connection, *, rule: str | None = None) -> Row:
+async def open_namespace(call: ApiRequest, db: Connection, *, rule: str | None = None) -> Row:
     """The namespace of the path, with the route's rule passed for it. Raises Fault 403 or 404."""
     call.absence_is_open = True
     row = await metadefs_db.namespace(db, call.variables["namespace"])
@@ -95,7 +95,7 @@ def object_shown(namespace: str, row: Row) -> dict[str, Any]:
 class Namespaces:
     """Operations on namespaces and on what they apply to."""
 
-    def __init__(self, library: Library) -> None:
+    def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
@@ -116,7 +116,7 @@ class Namespaces:
             Route("DELETE", f"{types}/{{name}}", remove, self.dissociate, 204),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Namespaces that the caller sees, a page at a time."""
         call.allow(None, {"project_id": call.identity.project_id})
         query = call.query
@@ -155,7 +155,7 @@ class Namespaces:
             shown.append({**namespace_shown(row), **extra})
         return _page(call, shown, page.next)
 
-    async def create(self, call: Call) -> Answer:
+    async def create(self, call: ApiRequest) -> ApiResponse:
         """Add a namespace with everything that is defined in it."""
         body = checked(call, CHECK_NAMESPACE)
         call.allow(None, {"project_id": call.identity.project_id})
@@ -163,9 +163,9 @@ class Namespaces:
             row = await metadefs_db.create(db, self._library, body, owner=call.identity.project_id)
         parts = ("resource_type_associations", "properties", "objects", "tags")
         shown = {**namespace_shown(row), **{name: body[name] for name in parts if name in body}}
-        return Answer(shown, headers=(("Location", shown["self"]),))
+        return ApiResponse(shown, headers=(("Location", shown["self"]),))
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """A namespace with everything in it; names with the prefix of a resource type when one is asked for."""
         async with self._database.read() as db:
             row = await open_namespace(call, db)
@@ -188,7 +188,7 @@ class Namespaces:
             shown["tags"] = [{"name": one["name"]} for one in tags]
         return shown
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Replace what a namespace says of itself."""
         body = checked(call, CHECK_NAMESPACE)
         async with self._database.write() as db:
@@ -205,7 +205,7 @@ class Namespaces:
             await metadefs_db.update_namespace(db, row, changes)
         return namespace_shown({**row, **changes})
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Remove a namespace and everything in it."""
         async with self._database.write() as db:
             row = await open_namespace(call, db)
@@ -215,7 +215,7 @@ class Namespaces:
                 )
             await rows.delete(db, metadefs_db.NAMESPACES, metadefs_db.NAMESPACES.c.id == row["id"])
 
-    async def types(self, call: Call) -> dict[str, Any]:
+    async def types(self, call: ApiRequest) -> dict[str, Any]:
         """Every resource type that is known."""
         call.allow(None, {"project_id": call.identity.project_id, "visibility": "public"})
         async with self._database.read() as db:
@@ -227,14 +227,14 @@ class Namespaces:
             ]
         }
 
-    async def associations(self, call: Call) -> dict[str, Any]:
+    async def associations(self, call: ApiRequest) -> dict[str, Any]:
         """What a namespace applies to."""
         async with self._database.read() as db:
             row = await open_namespace(call, db)
             found = await metadefs_db.associations(db, row["id"])
         return {"resource_type_associations": [association_shown(one) for one in found]}
 
-    async def associate(self, call: Call) -> dict[str, Any]:
+    async def associate(self, call: ApiRequest) -> dict[str, Any]:
         """Let a namespace apply to a resource type."""
         body = checked(call, CHECK_ASSOCIATION)
         async with self._database.write() as db:
@@ -245,7 +245,7 @@ class Namespaces:
             await metadefs_db.associate(db, row, made)
         return association_shown(made)
 
-    async def dissociate(self, call: Call) -> None:
+    async def dissociate(self, call: ApiRequest) -> None:
         """Let it apply no longer."""
         async with self._database.write() as db:
             row = await open_namespace(call, db)
@@ -265,7 +265,7 @@ def _prefixed(shown: dict[str, Any], prefix: str) -> dict[str, Any]:
     }
 
 
-def _page(call: Call, shown: list[dict[str, Any]], following: str | None) -> dict[str, Any]:
+def _page(call: ApiRequest, shown: list[dict[str, Any]], following: str | None) -> dict[str, Any]:
     top = "/v2/metadefs/namespaces"
     fields = [field for field in call.query.fields if field[0] != "marker"]
     body: dict[str, Any] = {

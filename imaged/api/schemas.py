@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import OWN, Route
 from imaged import schemas
 from imaged.metadefs import schemas as metadef_schemas
@@ -20,6 +20,6 @@ class Schemas:
         """What is served."""
         return [Route("GET", f"/v2/schemas/{name}", OWN, self.show) for name in self._documents]
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One document."""
         return self._documents[call.route.path.removeprefix("/v2/schemas/")]

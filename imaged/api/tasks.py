@@ -6,7 +6,7 @@ import re
 from typing import Any
 from urllib.parse import urlencode
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
 from core.errors import Refused
@@ -17,7 +17,7 @@ from imaged.api import view
 from imaged.api.body import json_object
 from imaged.attributes import DISK_FORMATS, UUID, split
 from imaged.db import tasks
-from imaged.service import Library
+from imaged.service import Service
 
 STATUSES = ("pending", "processing", "success", "failure")
 SORT_KEYS = {name: name for name in ("id", "type", "status")} | {
@@ -31,7 +31,7 @@ NEEDED = ("import_from", "import_from_format", "image_properties")
 class Tasks:
     """Operations on tasks."""
 
-    def __init__(self, library: Library) -> None:
+    def __init__(self, library: Service) -> None:
         self._library = library
         self._database = library.database
 
@@ -45,7 +45,7 @@ class Tasks:
             Route("DELETE", "/v2/tasks/{task_id}", rule, self.delete),
         ]
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Tasks, a page at a time."""
         call.allow()
         wanted = call.query.exact("status", "type")
@@ -69,7 +69,7 @@ class Tasks:
             body["next"] = "/v2/tasks?" + urlencode([*fields, ("marker", page.next)])
         return body
 
-    async def create(self, call: Call) -> Answer:
+    async def create(self, call: ApiRequest) -> ApiResponse:
         """Import a new image from a URL."""
         call.allow()
         body = json_object(call)
@@ -88,7 +88,7 @@ class Tasks:
             library, task_id = self._library, row["id"]
             job = job_queue.job(library, job_queue.IMPORT, task_id, row["owner"], task_id=task_id)
             await job_queue.add(db, library, job)
-        return Answer(view.task(row), headers=(("Location", f"/v2/tasks/{row['id']}"),))
+        return ApiResponse(view.task(row), headers=(("Location", f"/v2/tasks/{row['id']}"),))
 
     def _checked(self, body: dict[str, Any]) -> dict[str, Any]:
         for name in ("type", "input"):
@@ -114,7 +114,7 @@ class Tasks:
             ) from None
         return given
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One task."""
         call.allow()
         async with self._database.read() as db:
@@ -124,7 +124,7 @@ class Tasks:
             raise Fault(404, f"No task found with ID {call.variables['task_id']}")
         return view.task(row)
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Tasks go by themselves."""
         call.allow()
         raise Fault(

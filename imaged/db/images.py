@@ -15,7 +15,7 @@ from core.sql.database import Connection, Database, changed, happened
 from core.sql.rows import Row
 from imaged import listing, states
 from imaged.db import visibility
-from imaged.listing import Page, Wanted
+from imaged.listing import ListQuery, Page
 from imaged.tables import former, image, member
 
 TABLE = image.image
@@ -25,7 +25,7 @@ MEMBERS = member.member
 READ_AT_ONCE = 200  # rows that a list goes through before others have their turn
 
 
-class Seen(NamedTuple):
+class VisibleImage(NamedTuple):
     """An image that the caller may know of; `member`: it is shared with the caller's project."""
 
     row: Row
@@ -74,7 +74,9 @@ async def get(db: Connection, image_id: str) -> Row | None:
     return None if row is None or row["status"] == states.DELETED else row
 
 
-async def find(db: Connection, identity: Identity, image_id: str, *, everything: bool) -> Seen:
+async def find(
+    db: Connection, identity: Identity, image_id: str, *, everything: bool
+) -> VisibleImage:
     """An image that the caller may know of. Raises Fault 404."""
     row = await get(db, image_id)
     if row is None:
@@ -82,10 +84,12 @@ async def find(db: Connection, identity: Identity, image_id: str, *, everything:
     shared = await membership(db, image_id, identity.project_id) is not None
     if not visibility.visible(row, identity, member=shared, everything=everything):
         raise absent(image_id)
-    return Seen(row, shared)
+    return VisibleImage(row, shared)
 
 
-async def named(db: Connection, identity: Identity, name: str, *, everything: bool) -> list[Seen]:
+async def named(
+    db: Connection, identity: Identity, name: str, *, everything: bool
+) -> list[VisibleImage]:
     """Images of a name, as a list shows them to the caller who says no more than that; two at most."""
     project_id = identity.project_id
     shared = sa.select(MEMBERS.c.image_id).where(
@@ -100,22 +104,24 @@ async def named(db: Connection, identity: Identity, name: str, *, everything: bo
         TABLE.c.os_hidden.is_(False),
         mine | others,
     )
-    found = await rows.rows(db, statement.order_by(TABLE.c.id).limit(2))
-    return [Seen(row, await membership(db, row["id"], project_id) is not None) for row in found]
+    found = await rows.fetch_all(db, statement.order_by(TABLE.c.id).limit(2))
+    return [
+        VisibleImage(row, await membership(db, row["id"], project_id) is not None) for row in found
+    ]
 
 
 async def membership(db: Connection, image_id: str, project_id: str) -> Row | None:
     """What a project says to an image that is shared with it; None when it is not."""
     if not project_id:
         return None
-    return await rows.first(
+    return await rows.fetch_one(
         db,
         sa.select(MEMBERS).where(MEMBERS.c.image_id == image_id, MEMBERS.c.member_id == project_id),
     )
 
 
 async def listed(
-    database: Database, identity: Identity, wanted: Wanted, *, everything: bool
+    database: Database, identity: Identity, wanted: ListQuery, *, everything: bool
 ) -> tuple[Page, set[str]]:
     """One page of what a caller sees, and the ids of images that are shared with its project.
 
@@ -128,7 +134,7 @@ async def listed(
     shared: dict[str, str] = {}
     if project_id:
         async with database.read() as db:
-            shared = {row["image_id"]: row["status"] for row in await rows.rows(db, mine)}
+            shared = {row["image_id"]: row["status"] for row in await rows.fetch_all(db, mine)}
     statement = sa.select(TABLE).where(TABLE.c.status != states.DELETED)
     if wanted.owner:
         statement = statement.where(TABLE.c.owner == wanted.owner)
@@ -152,7 +158,7 @@ async def listed(
     page = listing.page(found, wanted.order, limit=wanted.limit, marker=wanted.marker)
     names = [row["id"] for row in page.rows]
     async with database.read() as db:
-        found = await rows.rows(db, sa.select(TABLE).where(TABLE.c.id.in_(names)))
+        found = await rows.fetch_all(db, sa.select(TABLE).where(TABLE.c.id.in_(names)))
     whole = {row["id"]: row for row in found}
     return page._replace(rows=[whole[name] for name in names if name in whole]), set(shared)
 
@@ -163,7 +169,7 @@ async def _every(database: Database, statement: sa.Select[Any]) -> AsyncIterator
     while True:
         some = statement.where(TABLE.c.id > last).order_by(TABLE.c.id).limit(READ_AT_ONCE)
         async with database.read() as db:
-            found = await rows.rows(db, some)
+            found = await rows.fetch_all(db, some)
         for row in found:
             yield row
         if len(found) < READ_AT_ONCE:
@@ -177,7 +183,7 @@ async def owned(db: Connection, project_id: str) -> list[Row]:
     statement = sa.select(TABLE.c.size, TABLE.c.status).where(
         TABLE.c.owner == project_id, TABLE.c.status != states.DELETED
     )
-    return await rows.rows(db, statement)
+    return await rows.fetch_all(db, statement)
 
 
 async def create(db: Connection, row: Row) -> None:

@@ -24,13 +24,13 @@ from imaged.attributes import (
     unique,
 )
 from imaged.db import images, visibility
-from imaged.db.images import Seen
+from imaged.db.images import VisibleImage
 from imaged.patch import Change
-from imaged.service import Library
+from imaged.service import Service
 
 
 async def create(
-    db: Connection, library: Library, context: RequestContext, given: Mapping[str, Any]
+    db: Connection, library: Service, context: RequestContext, given: Mapping[str, Any]
 ) -> Row:
     """Register an image; its bytes come later. Raises Fault 400, 403, 409, 413."""
     base, properties = split(dict(given))
@@ -59,9 +59,9 @@ def _allow_creation(context: RequestContext, row: Row) -> None:
 
 async def change(
     db: Connection,
-    library: Library,
+    library: Service,
     context: RequestContext,
-    found: Seen,
+    found: VisibleImage,
     changes: Iterable[Change],
 ) -> Row:
     """Change an image that the caller may change; returns it as it is now. Raises Fault 403, 409, 413."""
@@ -77,7 +77,7 @@ async def change(
     return await images.change(db, row, library.now_us(), **different) if changes else row
 
 
-def _apply(library: Library, context: RequestContext, row: Row, change: Change) -> None:
+def _apply(library: Service, context: RequestContext, row: Row, change: Change) -> None:
     name, value, properties = change.name, change.value, row["properties"]
     if name == "locations":
         raise forbidden("It's not allowed to set or remove locations of an image this way.")
@@ -103,7 +103,7 @@ def _apply(library: Library, context: RequestContext, row: Row, change: Change) 
         properties[name] = value
 
 
-async def delete(db: Connection, library: Library, row: Row) -> None:
+async def delete(db: Connection, library: Service, row: Row) -> None:
     """Delete an image: nobody finds it any more, and whoever is at its bytes has lost them. Raises Fault 409.
 
     Its bytes go once nobody reads them (`check_unread`).
@@ -117,7 +117,7 @@ async def delete(db: Connection, library: Library, row: Row) -> None:
     )
 
 
-async def check_unread(library: Library, image_id: str) -> None:
+async def check_unread(library: Service, image_id: str) -> None:
     """Whether the bytes of a deleted image may go: what was promised of them is kept. Raises Unavailable while somebody needs them."""
     async with library.database.write() as db:
         try:

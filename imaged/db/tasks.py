@@ -43,7 +43,7 @@ def new_row(
 async def of_image(db: Connection, image_id: str) -> list[Row]:
     """Tasks of one image, newest first."""
     statement = sa.select(TABLE).where(TABLE.c.image_id == image_id)
-    return await rows.rows(db, statement.order_by(TABLE.c.created_us.desc()))
+    return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us.desc()))
 
 
 async def visible(db: Connection, project_id: str, *, admin: bool) -> list[Row]:
@@ -51,13 +51,13 @@ async def visible(db: Connection, project_id: str, *, admin: bool) -> list[Row]:
     statement = sa.select(TABLE)
     if not admin:
         statement = statement.where(TABLE.c.owner == project_id)
-    return await rows.rows(db, statement)
+    return await rows.fetch_all(db, statement)
 
 
 async def located(db: Connection, image_id: str) -> list[Row]:
     """Tasks of an image that has been given a location and waits for its hash."""
     statement = sa.select(TABLE).where(TABLE.c.image_id == image_id, TABLE.c.type == LOCATION)
-    return await rows.rows(db, statement.where(TABLE.c.status.in_(UNFINISHED)))
+    return await rows.fetch_all(db, statement.where(TABLE.c.status.in_(UNFINISHED)))
 
 
 async def finish(

@@ -15,7 +15,7 @@ from imaged.content import Contents, data_runs, raw_volume, rounded
 from imaged.formats.detect import CONVERTED, refusal
 from imaged.ingest.format_check import screen
 from imaged.ingest.scratch import ScratchFile, free_bytes
-from imaged.service import Library
+from imaged.service import Service
 
 TOOL = "qemu-img"
 INSTALL = "qemu-img is not installed: `apt-get install qemu-utils` on the machine of the API"
@@ -37,7 +37,7 @@ def installed() -> bool:
 class Converter:
     """Makes raw forms, one at a time."""
 
-    def __init__(self, library: Library, contents: Contents) -> None:
+    def __init__(self, library: Service, contents: Contents) -> None:
         self._library = library
         self._contents = contents
         self._one = FairLock()

@@ -14,10 +14,10 @@ from imaged import job_queue, states
 from imaged.content import Contents
 from imaged.db import images, tasks
 from imaged.ingest.upload import EMPTY, columns
-from imaged.service import Library
+from imaged.service import Service
 
 
-async def hash_contents(library: Library, job: Row) -> Finish:
+async def hash_contents(library: Service, job: Row) -> Finish:
     """Read what nobody has read. Raises NotFound when its bytes are gone."""
     image_id = job["subject_id"]
     async with library.database.read() as db:
@@ -44,7 +44,7 @@ async def hash_contents(library: Library, job: Row) -> Finish:
     return finish
 
 
-async def on_failure(library: Library, db: Connection, job: Row, reason: str) -> None:
+async def on_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
     """Nobody will know the hash; an image that waits for it never gets its contents."""
     row = await images.get(db, job["subject_id"])
     if row is not None and row["status"] == states.IMPORTING:
@@ -54,7 +54,7 @@ async def on_failure(library: Library, db: Connection, job: Row, reason: str) ->
     await end(db, library, job["subject_id"], reason)
 
 
-async def end(db: Connection, library: Library, image_id: str, why: str) -> None:
+async def end(db: Connection, library: Service, image_id: str, why: str) -> None:
     """End the tasks that waited for an image's hash; `why` it came to nothing, if it did."""
     for task in await tasks.located(db, image_id):
         result = None if why else {"image_id": image_id}

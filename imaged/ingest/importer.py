@@ -19,8 +19,8 @@ from core.sql.rows import Row
 from imaged import job_queue, limits, quota, states
 from imaged.attributes import split
 from imaged.db import images, tasks
-from imaged.ingest.upload import EMPTY, Intake, boot_form, columns, gone, stored_of
-from imaged.service import STORE, Library
+from imaged.ingest.upload import EMPTY, Uploader, boot_form, columns, gone, stored_of
+from imaged.service import STORE, Service
 
 DIRECT, WEB, COPY = "glance-direct", "web-download", "copy-image"
 METHODS = (DIRECT, WEB, COPY)
@@ -34,12 +34,12 @@ WAITING = frozenset({states.IMPORTING, states.QUEUED, states.UPLOADING})
 class Importer:
     """Does import tasks."""
 
-    def __init__(self, library: Library, intake: Intake, fetcher: Fetcher) -> None:
+    def __init__(self, library: Service, intake: Uploader, fetcher: Fetcher) -> None:
         self._library = library
         self._intake = intake
         self._fetcher = fetcher
 
-    async def perform(self, library: Library, job: Row) -> Finish:
+    async def perform(self, library: Service, job: Row) -> Finish:
         """Do the task of a job. Raises Refused with whatever stood in the way."""
         if job["attempts"] > 1:
             raise Refused("Died", DIED)
@@ -130,7 +130,7 @@ class Importer:
         return await self._begin(image_id, fresh=True)
 
 
-async def telling(library: Library, task_id: str, download: Download) -> AsyncIterator[bytes]:
+async def telling(library: Service, task_id: str, download: Download) -> AsyncIterator[bytes]:
     """The pieces of a download. Every other second its task says how much has come, as Glance's does."""
     count, told_us = 0, library.now_us()
     async for piece in download.chunks:
@@ -146,7 +146,7 @@ async def telling(library: Library, task_id: str, download: Download) -> AsyncIt
             await rows.update(db, tasks.TABLE, task_id, changes)
 
 
-async def on_failure(library: Library, db: Connection, job: Row, reason: str) -> None:
+async def on_failure(library: Service, db: Connection, job: Row, reason: str) -> None:
     """The task says why. Staged bytes stay for another attempt; bytes from the web go."""
     task = await rows.by_id(db, tasks.TABLE, job["parameters"]["task_id"])
     if task is None:

@@ -25,7 +25,7 @@ from imaged.db import images
 from imaged.formats.detect import CONVERTED, bootable, refusal
 from imaged.formats.finding import Finding
 from imaged.ingest.format_check import screen
-from imaged.service import Library
+from imaged.service import Service
 
 log = logging.getLogger("ringstack.imaged")
 
@@ -55,10 +55,10 @@ class Claim(NamedTuple):
     began_s: float
 
 
-class Intake:
+class Uploader:
     """Uploads, staged uploads, and the last steps of an import."""
 
-    def __init__(self, library: Library, contents: Contents, worker: Worker[Library]) -> None:
+    def __init__(self, library: Service, contents: Contents, worker: Worker[Service]) -> None:
         self._library = library
         self._contents = contents
         self._worker = worker
@@ -169,7 +169,7 @@ class Intake:
         return finding
 
 
-async def undo(db: Connection, library: Library, intake: Row) -> None:
+async def undo(db: Connection, library: Service, intake: Row) -> None:
     """Back to the beginning: the image may be tried again, and the bytes of this attempt go."""
     row, volume_id = await images.get(db, intake["subject_id"]), intake["parameters"]["volume_id"]
     if row is not None and row["volume_id"] == volume_id:
@@ -177,7 +177,7 @@ async def undo(db: Connection, library: Library, intake: Row) -> None:
     await job_queue.discard(db, library, volume_id)
 
 
-async def abandoned(library: Library, intake: Row) -> Finish:
+async def abandoned(library: Service, intake: Row) -> Finish:
     """An intake that a worker finds has lost its request."""
 
     async def finish(db: Connection) -> None:

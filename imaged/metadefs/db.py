@@ -10,7 +10,7 @@ from core.api.fault import Fault, conflict
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from imaged.service import Library
+from imaged.service import Service
 from imaged.tables import metadef
 
 NAMESPACES = metadef.namespace
@@ -31,7 +31,7 @@ RESOURCE_TYPES = (
 
 async def namespace(db: Connection, name: str) -> Row:
     """A namespace. Raises Fault 404."""
-    row = await rows.first(db, sa.select(NAMESPACES).where(NAMESPACES.c.namespace == name))
+    row = await rows.fetch_one(db, sa.select(NAMESPACES).where(NAMESPACES.c.namespace == name))
     if row is None:
         raise no_namespace(name)
     return row
@@ -44,10 +44,10 @@ def no_namespace(name: str) -> Fault:
 
 async def namespaces(db: Connection) -> list[Row]:
     """All namespaces."""
-    return await rows.rows(db, sa.select(NAMESPACES))
+    return await rows.fetch_all(db, sa.select(NAMESPACES))
 
 
-async def create(db: Connection, library: Library, body: Row, *, owner: str) -> Row:
+async def create(db: Connection, library: Service, body: Row, *, owner: str) -> Row:
     """Add a namespace with everything that its body defines. Raises Fault 409."""
     now_us = library.now_us()
     row = {
@@ -76,7 +76,7 @@ async def create(db: Connection, library: Library, body: Row, *, owner: str) -> 
 
 async def _create_namespace(db: Connection, row: Row) -> None:
     statement = sa.select(NAMESPACES).where(NAMESPACES.c.namespace == row["namespace"])
-    if await rows.first(db, statement) is not None:
+    if await rows.fetch_one(db, statement) is not None:
         raise conflict(f"The metadata definition namespace={row['namespace']} already exists.")
     await rows.insert(db, NAMESPACES, row)
 
@@ -86,7 +86,7 @@ async def update_namespace(db: Connection, old: Row, changes: Row) -> None:
     name = changes["namespace"]
     if name != old["namespace"]:
         statement = sa.select(NAMESPACES).where(NAMESPACES.c.namespace == name)
-        if await rows.first(db, statement) is not None:
+        if await rows.fetch_one(db, statement) is not None:
             raise conflict(f"The metadata definition namespace={name} already exists.")
     await rows.update(db, NAMESPACES, old["id"], changes)
 
@@ -96,7 +96,9 @@ async def defined(db: Connection, namespace_id: str, kind: str) -> list[Row]:
     statement = sa.select(DEFINITIONS).where(
         DEFINITIONS.c.namespace_id == namespace_id, DEFINITIONS.c.kind == kind
     )
-    return await rows.rows(db, statement.order_by(DEFINITIONS.c.created_us, DEFINITIONS.c.name))
+    return await rows.fetch_all(
+        db, statement.order_by(DEFINITIONS.c.created_us, DEFINITIONS.c.name)
+    )
 
 
 async def _named(db: Connection, namespace_id: str, kind: str, name: str) -> Row | None:
@@ -105,7 +107,7 @@ async def _named(db: Connection, namespace_id: str, kind: str, name: str) -> Row
         DEFINITIONS.c.kind == kind,
         DEFINITIONS.c.name == name,
     )
-    return await rows.first(db, statement)
+    return await rows.fetch_one(db, statement)
 
 
 async def definition(db: Connection, within: Row, kind: str, name: str) -> Row:
@@ -175,7 +177,7 @@ async def undefine_all(db: Connection, namespace_id: str, kind: str) -> int:
 async def associations(db: Connection, namespace_id: str) -> list[Row]:
     """What a namespace applies to."""
     statement = sa.select(ASSOCIATIONS).where(ASSOCIATIONS.c.namespace_id == namespace_id)
-    return await rows.rows(db, statement.order_by(ASSOCIATIONS.c.name))
+    return await rows.fetch_all(db, statement.order_by(ASSOCIATIONS.c.name))
 
 
 async def associate(db: Connection, within: Row, row: Row) -> None:
@@ -215,5 +217,5 @@ async def dissociate(db: Connection, namespace_id: str, name: str) -> int:
 async def resource_types(db: Connection) -> list[str]:
     """Names of resource types that are known."""
     statement = sa.select(ASSOCIATIONS.c.name).distinct()
-    named = {row["name"] for row in await rows.rows(db, statement)}
+    named = {row["name"] for row in await rows.fetch_all(db, statement)}
     return sorted({*RESOURCE_TYPES, *named})

@@ -9,7 +9,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from imaged.metadefs import db as metadefs_db
-from imaged.service import Library
+from imaged.service import Service
 from imaged.tables import image
 
 IMAGE, VOLUME, SERVER = "OS::Glance::Image", "OS::Cinder::Volume", "OS::Nova::Server"
@@ -103,7 +103,7 @@ NAMESPACES: tuple[Row, ...] = (
 )
 
 
-async def load(library: Library) -> None:
+async def load(library: Service) -> None:
     """Define them in a cloud that has no images and no definitions yet."""
     async with library.database.read() as db:
         if await _is_filled(db):

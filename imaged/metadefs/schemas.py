@@ -6,15 +6,15 @@ from typing import Any
 
 from core.api.schema import (
     Check,
-    Shape,
-    anything,
+    ObjectSchema,
+    any_value,
     array,
     boolean,
     choice,
     integer,
+    invalid_field,
     nullable,
     text,
-    wrong,
 )
 from imaged.schemas import SHOWN, TEXT, TIME, Schema, collection, whole
 
@@ -147,7 +147,7 @@ def documents() -> dict[str, Schema]:
 
 def _number(value: Any, where: str) -> None:
     if isinstance(value, bool) or not isinstance(value, int | float):
-        raise wrong(where, value, "is not of type 'number'")
+        raise invalid_field(where, value, "is not of type 'number'")
 
 
 _TEXTS = array(text(), unique=True)
@@ -165,10 +165,10 @@ _ATTRIBUTE: dict[str, Check] = {
     "maxLength": _COUNT,
     "minLength": _COUNT,
     "pattern": text(),
-    "enum": array(anything),
+    "enum": array(any_value),
     "readonly": boolean,
-    "default": anything,
-    "items": Shape({"type": _TYPE, "enum": array(anything)}),
+    "default": any_value,
+    "items": ObjectSchema({"type": _TYPE, "enum": array(any_value)}),
     "maxItems": _COUNT,
     "minItems": _COUNT,
     "uniqueItems": boolean,
@@ -180,8 +180,8 @@ _NAMED = r"[^/\0]+"
 
 def _properties(value: Any, where: str) -> None:
     if not isinstance(value, dict):
-        raise wrong(where, value, "is not of type 'object'")
-    check = Shape(_ATTRIBUTE, ["title", "type"], more=False)
+        raise invalid_field(where, value, "is not of type 'object'")
+    check = ObjectSchema(_ATTRIBUTE, ["title", "type"], more=False)
     for name, attribute in value.items():
         check(attribute, f"{where}.{name}")
 
@@ -198,14 +198,14 @@ _ASSOCIATION: dict[str, Check] = {
     "properties_target": nullable(text(0, 80)),
 }
 _TAG: dict[str, Check] = {"name": text(1, 80, pattern=_NAMED)}
-CHECK_ATTRIBUTE = Shape(
+CHECK_ATTRIBUTE = ObjectSchema(
     {**_ATTRIBUTE, "name": text(1, 80, pattern=_NAMED)}, ["name", "title", "type"], more=False
 )
-CHECK_OBJECT = Shape({**_OBJECT, "schema": text(), "self": text()}, ["name"], more=False)
-CHECK_TAG = Shape(_TAG, ["name"], more=False)
-CHECK_TAGS = Shape({"tags": array(CHECK_TAG)}, ["tags"], more=False)
-CHECK_ASSOCIATION = Shape(_ASSOCIATION, ["name"], more=False)
-CHECK_NAMESPACE = Shape(
+CHECK_OBJECT = ObjectSchema({**_OBJECT, "schema": text(), "self": text()}, ["name"], more=False)
+CHECK_TAG = ObjectSchema(_TAG, ["name"], more=False)
+CHECK_TAGS = ObjectSchema({"tags": array(CHECK_TAG)}, ["tags"], more=False)
+CHECK_ASSOCIATION = ObjectSchema(_ASSOCIATION, ["name"], more=False)
+CHECK_NAMESPACE = ObjectSchema(
     {
         "namespace": text(1, 80, pattern=_NAMED),
         "display_name": nullable(text(0, 80)),
@@ -213,9 +213,9 @@ CHECK_NAMESPACE = Shape(
         "visibility": choice("public", "private"),
         "protected": boolean,
         "owner": text(0, 255),
-        "resource_type_associations": array(Shape(_ASSOCIATION, ["name"])),
+        "resource_type_associations": array(ObjectSchema(_ASSOCIATION, ["name"])),
         "properties": _properties,
-        "objects": array(Shape(_OBJECT, ["name"])),
+        "objects": array(ObjectSchema(_OBJECT, ["name"])),
         "tags": array(CHECK_TAG),
     },
     ["namespace"],

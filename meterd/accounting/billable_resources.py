@@ -90,10 +90,10 @@ async def held(
     """Things of a kind that somebody holds, by id: all, or those of some ids."""
     table, statement, read = KINDS[kind]
     if names is None:
-        return {row["id"]: read(row) for row in await rows.rows(db, statement)}
+        return {row["id"]: read(row) for row in await rows.fetch_all(db, statement)}
     found: dict[str, Holding] = {}
     ordered = sorted(names)
     for at in range(0, len(ordered), AT_ONCE):
         some = statement.where(table.c.id.in_(ordered[at : at + AT_ONCE]))
-        found |= {row["id"]: read(row) for row in await rows.rows(db, some)}
+        found |= {row["id"]: read(row) for row in await rows.fetch_all(db, some)}
     return found

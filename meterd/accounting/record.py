@@ -51,7 +51,7 @@ class Record:
         now = await held(db, kind, names)
         now_us = self._service.now_us()
         same = (usage.c.kind == kind, usage.c.thing_id.in_(sorted(names)))
-        known = await rows.rows(db, sa.select(usage).where(*same))
+        known = await rows.fetch_all(db, sa.select(usage).where(*same))
         lasting = {row["thing_id"]: row for row in known if row["end_us"] is None}
         before: dict[str, list[Row]] = {}
         for row in known:
@@ -105,7 +105,7 @@ class Record:
             async with self._database.read() as db:
                 now = await held(db, kind)
                 lasts = sa.select(usage).where(usage.c.kind == kind, usage.c.end_us.is_(None))
-                known = {row["thing_id"]: row for row in await rows.rows(db, lasts)}
+                known = {row["thing_id"]: row for row in await rows.fetch_all(db, lasts)}
             wrong = [
                 name
                 for name in sorted(now.keys() | known.keys())

@@ -9,7 +9,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import forbidden
 from core.api.route import Route
 from core.errors import Refused
@@ -62,7 +62,7 @@ class Usage:
         """What is served."""
         return [Route("GET", "/v1/usage", RULE, self.index)]
 
-    async def index(self, call: Call) -> dict[str, Any]:
+    async def index(self, call: ApiRequest) -> dict[str, Any]:
         """Of a project, or for administrators of all; `next` is the marker of what follows."""
         start_us, end_us = self._span(call)
         wanted = [
@@ -84,7 +84,7 @@ class Usage:
             raise MetricFault(503, f"Prices cannot be read: {error.message}") from None
         async with self._service.database.read() as db:
             some = sa.select(usage).where(*wanted).order_by(usage.c.id).limit(ROWS_MAX)
-            found = await rows.rows(db, some)
+            found = await rows.fetch_all(db, some)
         return {
             "start": instant_text(start_us),
             "end": instant_text(end_us),
@@ -93,7 +93,7 @@ class Usage:
             "next": found[-1]["id"] if len(found) == ROWS_MAX else None,
         }
 
-    def _span(self, call: Call) -> tuple[int, int]:
+    def _span(self, call: ApiRequest) -> tuple[int, int]:
         """From when to when, at most until now. Raises 400."""
         now_us = self._service.now_us()
         start_ns, end_ns = (instant(call, name, now_us * 1000) for name in ("start", "end"))

@@ -41,7 +41,7 @@ async def in_thread(work: Callable[[GoOn], T]) -> T:
         raise
 
 
-async def aside(size: int, work: Callable[P, T], *given: P.args, **named: P.kwargs) -> T:
+async def run_in_thread(size: int, work: Callable[P, T], *given: P.args, **named: P.kwargs) -> T:
     """What `work` makes of so many numbers, in one piece; others have their turn at least once before."""
     if size <= SMALL:
         await asyncio.sleep(0)

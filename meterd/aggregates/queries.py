@@ -18,10 +18,10 @@ from numpy.typing import NDArray
 from core.errors import Refused
 from meterd.aggregates.buckets import Step, aggregated, start
 from meterd.aggregates.grid import DROPPING, Fill, grid_of, overlapping
-from meterd.aggregates.offload import GoOn, aside, in_thread
+from meterd.aggregates.offload import GoOn, in_thread, run_in_thread
 from meterd.aggregates.operations import SECOND_NS, Grid, Unaggregable, evaluate
 from meterd.aggregates.predicate import holds
-from meterd.aggregates.reading import Wanted, Window, in_steps
+from meterd.aggregates.reading import ReadRequest, Window, in_steps
 from meterd.points import Points, Series
 
 ROWS_AT_ONCE = 5000
@@ -29,7 +29,7 @@ ANSWER_VALUES_MAX = 500_000
 YEAR_NS = 366 * 86_400 * 1_000_000_000
 
 
-class Asked(msgspec.Struct):
+class MetricQuery(msgspec.Struct):
     """One metric: `spans` are its granularities and how far back each is shown, ns; `key` is how operations name it."""
 
     id: str
@@ -38,10 +38,10 @@ class Asked(msgspec.Struct):
     key: tuple[str, str] = ("", "")
 
 
-class Measured(msgspec.Struct):
+class MetricResult(msgspec.Struct):
     """One metric in all of its asked steps, the coarsest first, or in other ones made of the only one."""
 
-    metric: Asked
+    metric: MetricQuery
     start: int | None = None
     stop: int | None = None
     resample: int | str | None = None
@@ -50,7 +50,7 @@ class Measured(msgspec.Struct):
 class Job(msgspec.Struct):
     """Operations on metrics. `overlap` is how many percent of instants all must have, when nothing fills holes."""
 
-    metrics: list[Asked]
+    metrics: list[MetricQuery]
     operations: Any
     start: int | None = None
     stop: int | None = None
@@ -61,7 +61,7 @@ class Job(msgspec.Struct):
 class Searched(msgspec.Struct):
     """Metrics, of which only such values are told that a query holds for."""
 
-    metrics: list[Asked]
+    metrics: list[MetricQuery]
     query: Any
     start: int | None = None
     stop: int | None = None
@@ -96,11 +96,11 @@ async def written(series: Sequence[tuple[Step, NDArray[np.int64], Any]]) -> byte
     return b"[" + b",".join(parts) + b"]"
 
 
-async def _series(points: Points, metric: Asked, window: Window) -> list[tuple[int, Series]]:
+async def _series(points: Points, metric: MetricQuery, window: Window) -> list[tuple[int, Series]]:
     """A metric in all its steps, the coarsest first."""
     found = []
     for step in sorted(metric.spans, reverse=True):
-        wanted = [Wanted(metric.id, metric.method, metric.spans[step])]
+        wanted = [ReadRequest(metric.id, metric.method, metric.spans[step])]
         (series,) = await in_steps(points, wanted, step, window)
         found.append((step, series))
     return found
@@ -108,7 +108,7 @@ async def _series(points: Points, metric: Asked, window: Window) -> list[tuple[i
 
 async def measures(points: Points, request: Any) -> bytes:
     """What one metric was."""
-    asked = msgspec.convert(request, Measured, strict=False)
+    asked = msgspec.convert(request, MetricResult, strict=False)
     if asked.resample is None:
         found = await _series(points, asked.metric, Window(asked.start, asked.stop))
         return await written([(step, *series) for step, series in found])
@@ -120,7 +120,9 @@ async def measures(points: Points, request: Any) -> bytes:
     if end is not None:  # the last step is whole
         end = start(end - 1, step) + (YEAR_NS if isinstance(step, str) else step)
     ((_, fine),) = await _series(points, asked.metric, Window(begin, end))
-    times, values = await aside(len(fine.timestamps), aggregated, fine, step, asked.metric.method)
+    times, values = await run_in_thread(
+        len(fine.timestamps), aggregated, fine, step, asked.metric.method
+    )
     chosen = slice(
         *np.searchsorted(
             times, (begin or 0, np.iinfo(np.int64).max if asked.stop is None else asked.stop)
@@ -134,7 +136,7 @@ async def _grids(points: Points, job: Job) -> list[Grid]:
     found = []
     fill: Fill = float(job.fill) if isinstance(job.fill, int) else job.fill
     for step in sorted(job.metrics[0].spans, reverse=True):
-        wanted = [Wanted(one.id, one.method, one.spans[step]) for one in job.metrics]
+        wanted = [ReadRequest(one.id, one.method, one.spans[step]) for one in job.metrics]
         several = await in_steps(points, wanted, step, Window(job.start, job.stop))
         found.append(await in_thread(partial(_worked_out, several, step, fill, job)))
     return found
@@ -212,10 +214,10 @@ async def history(points: Points, request: Any) -> list[dict[str, Any]]:
                     {"refused": error.message, "keys": [list(one.key) for one in job.metrics]}
                 )
                 break
-            await aside(sum(len(one.times) for one in grids), _add, sums, grids, job)
+            await run_in_thread(sum(len(one.times) for one in grids), _add, sums, grids, job)
             check_length(sum(map(len, sums.values())))
         else:
-            summed = await aside(sum(map(len, sums.values())), _summed, sums)
+            summed = await run_in_thread(sum(map(len, sums.values())), _summed, sums)
             count += sum(len(times) for _, times, _ in summed)
             check_length(count)
             answers.append({"aggregated": await written(summed)})

@@ -9,7 +9,7 @@ import numpy as np
 
 from core.errors import Refused
 from meterd.aggregates.buckets import RATE, aggregated, start
-from meterd.aggregates.offload import aside
+from meterd.aggregates.offload import run_in_thread
 from meterd.points import NOTHING, Points, Series, merged
 
 HOUR_NS = 3_600_000_000_000
@@ -18,7 +18,7 @@ METRICS_AT_ONCE = 50
 VALUES_MAX = 2_000_000
 
 
-class Wanted(NamedTuple):
+class ReadRequest(NamedTuple):
     """A metric and how it is asked for; `timespan` back from its newest point, ns, is all that is shown."""
 
     metric_id: str
@@ -33,7 +33,7 @@ class Window(NamedTuple):
     stop: int | None = None
 
 
-def bounds(one: Wanted, newest: int, step: int, window: Window) -> tuple[int, int]:
+def bounds(one: ReadRequest, newest: int, step: int, window: Window) -> tuple[int, int]:
     """From which step on, and to the end of which, a metric is shown."""
     last = start(newest, step)
     low = 0 if one.timespan is None else max(0, last - one.timespan + step)
@@ -46,7 +46,7 @@ def bounds(one: Wanted, newest: int, step: int, window: Window) -> tuple[int, in
 
 
 async def in_steps(
-    points: Points, wanted: Sequence[Wanted], step: int, window: Window
+    points: Points, wanted: Sequence[ReadRequest], step: int, window: Window
 ) -> list[Series]:
     """Each metric in steps of so many ns. Raises Refused when that is too much for one answer."""
     found: list[Series] = []
@@ -66,7 +66,7 @@ def _check(count: int) -> None:
 
 
 async def _some(
-    points: Points, wanted: Sequence[Wanted], step: int, window: Window
+    points: Points, wanted: Sequence[ReadRequest], step: int, window: Window
 ) -> list[Series]:
     """A few metrics, from their newest points back: how dense they are tells how much to read next.
 
@@ -115,10 +115,10 @@ def _last(series: Series) -> Series:
     return Series(series.timestamps[-1:], series.values[-1:])
 
 
-async def _aggregated(series: Series, before: Series | None, one: Wanted, step: int) -> Series:
+async def _aggregated(series: Series, before: Series | None, one: ReadRequest, step: int) -> Series:
     if before is not None and one.method.startswith(RATE):
         series = merged(_last(before), series.timestamps, series.values)
-    return await aside(len(series.timestamps), aggregated, series, step, one.method)
+    return await run_in_thread(len(series.timestamps), aggregated, series, step, one.method)
 
 
 def _cut(series: Series, low: int, high: int) -> Series:

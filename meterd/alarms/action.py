@@ -32,23 +32,23 @@ _RIGHTFUL = re.compile(
 METADATA_HOST = "169.254.169.254"  # where stacks say that they hear
 
 
-class Inside(NamedTuple):
+class InternalAction(NamedTuple):
     """A path of this process's APIs. `by_right`: the owner of the alarm must be allowed to ask it."""
 
     path: str
     by_right: bool
 
 
-def inside(url: str) -> Inside | None:
+def inside(url: str) -> InternalAction | None:
     """Where an address of this cloud leads; None for one outside. Raises Refused for what `trust+` cannot reach."""
     with_trust = url.startswith(TRUST)
     where = place(url.removeprefix(TRUST))
     if _SIGNAL.fullmatch(where.target) and (with_trust or where.host == METADATA_HOST):
-        return Inside(f"/orchestration{where.target}", by_right=False)
+        return InternalAction(f"/orchestration{where.target}", by_right=False)
     if not with_trust:
         return None
     if _RIGHTFUL.fullmatch(where.target):
-        return Inside(where.target, by_right=True)
+        return InternalAction(where.target, by_right=True)
     raise Refused("BadUrl", "with trust+ only signals to resources of this cloud's stacks are sent")
 
 

@@ -16,7 +16,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd.alarms.action import shown as shown_action
 from meterd.alarms.definition import ACTIONS, EVENT, MEMBER_HEALTH, UNMEASURED
-from meterd.alarms.event_types import NEVER, why_never
+from meterd.alarms.event_types import NEVER, unmatchable_reason
 from meterd.service import Service
 from meterd.tables import alarm as tables
 
@@ -31,14 +31,14 @@ NOT_EVALUATED, BY_HAND = "Not evaluated yet", "Manually set via API"
 EPOCH = dt.datetime(1970, 1, 1)  # noqa: DTZ001 - Aodh's times have no zone
 
 
-class Asker(NamedTuple):
+class Actor(NamedTuple):
     """Who changes an alarm."""
 
     project_id: str
     user_id: str
 
 
-ITSELF = Asker(SERVICE.project_id, SERVICE.user_id)
+ITSELF = Actor(SERVICE.project_id, SERVICE.user_id)
 
 
 def time_text(time_us: int | None) -> str | None:
@@ -46,7 +46,7 @@ def time_text(time_us: int | None) -> str | None:
     return None if time_us is None else (EPOCH + dt.timedelta(microseconds=time_us)).isoformat()
 
 
-def told(row: Row) -> Row:
+def history_detail(row: Row) -> Row:
     """What is said of an alarm in its history. Pure."""
     columns = ("name", "description", "enabled", "type", "severity", "state", "state_reason")
     return {
@@ -65,7 +65,7 @@ def told(row: Row) -> Row:
 
 def shown(row: Row) -> Row:
     """An alarm as its users see it. Pure."""
-    found = told(row)
+    found = history_detail(row)
     found[f"{row['type']}_rule"] = found.pop("rule")
     return found | {"evaluate_timestamp": time_text(row["evaluated_us"])}
 
@@ -94,11 +94,11 @@ def in_vain(row: Row) -> str:
     """Why an alarm on events, or on a pool, waits in vain, if it does. Pure."""
     if row["type"] == MEMBER_HEALTH:
         return f"{NEVER}this cloud has no load balancers, and so no pool {row['rule']['pool_id']}"
-    return why_never(row["rule"]) if row["type"] == EVENT else ""
+    return unmatchable_reason(row["rule"]) if row["type"] == EVENT else ""
 
 
 async def record(
-    db: Connection, service: Service, row: Row, kind: str, detail: Mapping[str, Any], by: Asker
+    db: Connection, service: Service, row: Row, kind: str, detail: Mapping[str, Any], by: Actor
 ) -> None:
     """Write down what has happened to an alarm."""
     own = CHANGES.c.alarm_id == row["id"]
@@ -127,19 +127,19 @@ async def record_failure(db: Connection, service: Service, name: str, url: str, 
         await record(db, service, row, ACTION_FAILED, detail, ITSELF)
 
 
-async def create(db: Connection, service: Service, given: Row, by: Asker) -> Row:
+async def create(db: Connection, service: Service, given: Row, by: Actor) -> Row:
     """Keep a new alarm. Raises Fault 403 when its project has as many as it may."""
-    await check_room(db, given)
+    await check_quota(db, given)
     now_us = service.now_us()
     row: Row = {"id": service.new_id(), **given, "state_reason": NOT_EVALUATED}
     row |= {"state_us": now_us, "changed_us": now_us, "evaluated_us": None}
     row["due_us"] = due_us(row, now_us)
     await rows.insert(db, TABLE, row)
-    await record(db, service, row, CREATION, told(row), by)
+    await record(db, service, row, CREATION, history_detail(row), by)
     return row
 
 
-async def check_room(db: Connection, given: Row) -> None:
+async def check_quota(db: Connection, given: Row) -> None:
     """Raise Fault 403 for one alarm too many."""
     project_id = given["project_id"]
     most = await alarms_max(db, project_id)
@@ -150,11 +150,11 @@ async def check_room(db: Connection, given: Row) -> None:
 
 async def alarms_max(db: Connection, project_id: str) -> int:
     """How many alarms a project may have; -1 for any number."""
-    found = await rows.first(db, sa.select(QUOTAS).where(QUOTAS.c.project_id == project_id))
+    found = await rows.fetch_one(db, sa.select(QUOTAS).where(QUOTAS.c.project_id == project_id))
     return ALARMS_MAX if found is None else int(found["alarms_max"])
 
 
-async def replace(db: Connection, service: Service, row: Row, given: Row, by: Asker) -> Row:
+async def replace(db: Connection, service: Service, row: Row, given: Row, by: Actor) -> Row:
     """Give an alarm another definition; what has changed is in its history."""
     now_us = service.now_us()
     changed = {**row, **given, "changed_us": now_us}
@@ -163,7 +163,7 @@ async def replace(db: Connection, service: Service, row: Row, given: Row, by: As
     if changed["state_reason"] == in_vain(row):
         changed["state_reason"] = NOT_EVALUATED
     changed["due_us"] = due_us(changed, now_us)
-    before, after = told(row), told(changed)
+    before, after = history_detail(row), history_detail(changed)
     detail = {
         name: value
         for name, value in after.items()
@@ -177,7 +177,7 @@ async def replace(db: Connection, service: Service, row: Row, given: Row, by: As
     return changed
 
 
-async def set_state(db: Connection, service: Service, row: Row, state: str, by: Asker) -> None:
+async def set_state(db: Connection, service: Service, row: Row, state: str, by: Actor) -> None:
     """Say by hand in which state an alarm is. Its actions are for what is found, so none follows."""
     columns = {"state": state, "state_reason": BY_HAND, "state_us": service.now_us()}
     await rows.update(db, TABLE, row["id"], columns)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.api.app import App, Authenticate, Dialect
+from core.api.app import ApiConventions, App, Authenticate
 from core.api.route import Route, RouteTable
 from meterd.alarms.api.alarms import Alarms
 from meterd.alarms.api.discovery import Discovery
@@ -29,5 +29,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.alarm_policy,
         authenticate=authenticate,
         address=address,
-        dialect=Dialect(refusal),
+        dialect=ApiConventions(refusal),
     )

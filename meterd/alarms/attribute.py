@@ -23,7 +23,9 @@ class Attribute(NamedTuple):
     default: Any = REQUIRED
 
 
-def taken(attributes: Mapping[str, Attribute], given: Any, where: str = "") -> dict[str, Any]:
+def parse_attributes(
+    attributes: Mapping[str, Attribute], given: Any, where: str = ""
+) -> dict[str, Any]:
     """All attributes of an object, defaults where nothing is given. Raises Fault 400."""
     if not isinstance(given, dict):
         raise invalid(where or "body", given, "It should be an object.")

@@ -16,8 +16,8 @@ from meterd.alarms.attribute import (
     flag,
     integer,
     number,
+    parse_attributes,
     several,
-    taken,
     text,
 )
 from meterd.alarms.fault import invalid
@@ -102,7 +102,7 @@ CONDITION = {
 
 def condition(name: str, value: Any) -> Row:
     """What an event is to have."""
-    found = taken(CONDITION, value, name)
+    found = parse_attributes(CONDITION, value, name)
     if any(
         not (char.isascii() and char.isalnum()) and char not in ".',_-" for char in found["field"]
     ):
@@ -152,7 +152,7 @@ def _part(name: str, value: Any, depth: int) -> Row:
                 f"Unsupported sub-rule type :{str(kind)[:80]} in composite rule, {told}"
             )
         rest = {key: one for key, one in value.items() if key != "type"}
-        return {**taken(THRESHOLDS[kind], rest, name), "type": kind}
+        return {**parse_attributes(THRESHOLDS[kind], rest, name), "type": kind}
     word, parts = next(iter(value.items()))
     if word not in {"and", "or"}:
         raise bad_request('Threshold rules should be combined with "and" or "or"')
@@ -174,7 +174,7 @@ def basic_rules(rule: Row) -> Iterator[Row]:
 
 def constraint(name: str, value: Any) -> Row:
     """A window of time."""
-    found = taken(CONSTRAINT, value, name)
+    found = parse_attributes(CONSTRAINT, value, name)
     try:
         time_constraints.schedule(found["start"])
     except ValueError as error:
@@ -232,7 +232,7 @@ ALARM_ATTRIBUTES = {
 
 def alarm(given: Any) -> Row:
     """Columns of an alarm, with `project_id` and `user_id` empty when they are not said. Raises Fault 400."""
-    found = taken(ALARM_ATTRIBUTES, given)
+    found = parse_attributes(ALARM_ATTRIBUTES, given)
     kind = found["type"]
     rules = {one: found.pop(f"{one}_rule") for one in TYPES}
     if rules[kind] is None:
@@ -256,17 +256,17 @@ def alarm(given: Any) -> Row:
 
 def _rule(kind: str, given: Any) -> Row:
     if kind == MEMBER_HEALTH:
-        return taken(_POOL, given, f"{kind}_rule")
+        return parse_attributes(_POOL, given, f"{kind}_rule")
     if kind == COMPOSITE:
         return composite("composite_rule", given)
     if kind == EVENT:
         return _event_rule(given)
-    return taken(THRESHOLDS[kind], given, f"{kind}_rule")
+    return parse_attributes(THRESHOLDS[kind], given, f"{kind}_rule")
 
 
 def _event_rule(given: Any) -> Row:
     """Types of other clouds are refused. Any mere word, a type without its end and any trait is taken, as Aodh's own tests demand: the alarm's reason tells."""
-    rule = taken(_EVENT, given, "event_rule")
+    rule = parse_attributes(_EVENT, given, "event_rule")
     wanted = rule["event_type"]
     if "." in wanted and not any(map(event_types.kinds_of, (wanted, f"{wanted}.end"))):
         known = sorted({name for one in event_types.KINDS.values() for name in one.types.values()})

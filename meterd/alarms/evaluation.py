@@ -26,7 +26,7 @@ class Statistics(NamedTuple):
     missing: str = ""
 
 
-class Judgement(NamedTuple):
+class ThresholdResult(NamedTuple):
     """What one threshold rule comes to. Where values are on both sides `state` is None, and `trend` is the side of the last one."""
 
     state: str | None
@@ -44,21 +44,21 @@ class Decision(NamedTuple):
     data: Row
 
 
-def judged(rule: Row, found: Statistics) -> Judgement:
+def compare_to_threshold(rule: Row, found: Statistics) -> ThresholdResult:
     """Compare values with a rule's threshold."""
     periods = rule.get("evaluation_periods")
     missing = found.missing
     if not missing and len(found.values) < (periods or 1):
         missing = f"{periods} datapoints are unknown" if periods else "datapoints are unknown"
     if missing:
-        return Judgement(UNKNOWN, None, found.values, 0, missing)
+        return ThresholdResult(UNKNOWN, None, found.values, 0, missing)
     compare, limit = COMPARISONS[rule["comparison_operator"]], rule["threshold"]
     compared = [compare(value, limit) for value in found.values]
     last = ALARM if compared[-1] else OK
     outside = sum(compared)
     if outside in {0, len(compared)}:
-        return Judgement(last, None, found.values, outside)
-    return Judgement(None, last, found.values, outside)
+        return ThresholdResult(last, None, found.values, outside)
+    return ThresholdResult(None, last, found.values, outside)
 
 
 def decide(alarm: Row, found: Sequence[Statistics]) -> Decision | None:
@@ -69,12 +69,12 @@ def decide(alarm: Row, found: Sequence[Statistics]) -> Decision | None:
     if alarm["type"] == COMPOSITE:
         decision = _composite(alarm, found)
     else:
-        decision = _threshold(alarm, judged(alarm["rule"], found[0]))
+        decision = _threshold(alarm, compare_to_threshold(alarm["rule"], found[0]))
     stays = decision.state == alarm["state"]
     return None if stays and decision.state != UNKNOWN and not alarm["repeat_actions"] else decision
 
 
-def _threshold(alarm: Row, judgement: Judgement) -> Decision:
+def _threshold(alarm: Row, judgement: ThresholdResult) -> Decision:
     state, values = judgement.state, judgement.values
     last = values[-1] if values else None
     if state == UNKNOWN:
@@ -102,7 +102,7 @@ def _data(disposition: str, count: int, last: float | None) -> Row:
 def _composite(alarm: Row, found: Sequence[Statistics]) -> Decision:
     """All rules together. One that changes sides has the state that it had, as far as that can be told."""
     rules = list(basic_rules(alarm["rule"]))
-    several = [judged(rule, one) for rule, one in zip(rules, found, strict=True)]
+    several = [compare_to_threshold(rule, one) for rule, one in zip(rules, found, strict=True)]
     sure = [one.state for one in several]
     state = _combined(alarm["rule"], iter(sure))
     if state == UNKNOWN:

@@ -36,7 +36,7 @@ LOOK_S = 20.0  # after which nothing more is begun: what is left is due still
 REASON_CHARS_MAX = 4000
 
 
-class Questions:
+class MetricQueryCache:
     """What one look asks of metrics, each thing once: a group's alarms for much and for little load ask the same."""
 
     def __init__(self, service: Service, group: asyncio.TaskGroup) -> None:
@@ -99,7 +99,7 @@ class Evaluator:
         left: list[Row] = []
         places, until_s = asyncio.Semaphore(SIDE_BY_SIDE), _time_s() + LOOK_S
 
-        async def some(waiting: list[Row], questions: Questions) -> None:
+        async def some(waiting: list[Row], questions: MetricQueryCache) -> None:
             for alarm in waiting:
                 async with places:
                     if _time_s() < until_s:
@@ -108,7 +108,7 @@ class Evaluator:
                         left.append(alarm)
 
         async with asyncio.TaskGroup() as group:
-            questions = Questions(self._service, group)
+            questions = MetricQueryCache(self._service, group)
             for waiting in by_project.values():
                 group.create_task(some(waiting, questions))
         if left:
@@ -140,9 +140,9 @@ class Evaluator:
         due = sa.select(TABLE.c.id, TABLE.c.due_us, place.label("place"))
         first = due.where(TABLE.c.due_us <= self._service.now_us()).subquery()
         in_turn = sa.select(TABLE).join(first, first.c.id == TABLE.c.id)
-        return await rows.rows(db, in_turn.order_by(first.c.place, *order).limit(AT_ONCE))
+        return await rows.fetch_all(db, in_turn.order_by(first.c.place, *order).limit(AT_ONCE))
 
-    async def _evaluate(self, alarm: Row, questions: Questions) -> None:
+    async def _evaluate(self, alarm: Row, questions: MetricQueryCache) -> None:
         """One alarm. What fails here is tried again with the next look, and stops no other."""
         try:
             if alarm["type"] in UNMEASURED:

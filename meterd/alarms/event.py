@@ -16,7 +16,7 @@ from meterd.alarms.evaluation import COMPARISONS, Decision
 from meterd.alarms.event_types import TRAIT
 
 
-def fits(rule: Row, event: Row) -> bool:
+def matches(rule: Row, event: Row) -> bool:
     """Whether the type is right, and all conditions hold."""
     is_wanted = fnmatchcase(event["event_type"], rule["event_type"])
     return is_wanted and all(_holds(condition, event) for condition in rule["query"])

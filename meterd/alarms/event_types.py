@@ -15,7 +15,7 @@ FIELDS = frozenset({"message_id", "event_type", "generated"})  # beside traits
 CHANGED = "changed"  # what happens to a server whenever it comes into another state
 
 
-class Kind(NamedTuple):
+class EventSource(NamedTuple):
     """Events of a kind of thing, by what its service says has happened; and traits, by where they stand in its row (`flavor.name`)."""
 
     types: Mapping[str, str]
@@ -33,8 +33,8 @@ def _ends(prefix: str, *same: str, **other: str) -> dict[str, str]:
 
 _SERVER = "compute.instance"
 _STORED = {"user_id": "user_id", "display_name": "name", "status": "status", "size": "size"}
-KINDS: Mapping[str, Kind] = {
-    "server": Kind(
+KINDS: Mapping[str, EventSource] = {
+    "server": EventSource(
         {
             CHANGED: f"{_SERVER}.update",
             **_ends(_SERVER, "create", "delete", "reboot", "rebuild", "resize", "pause", "unpause"),
@@ -62,22 +62,22 @@ KINDS: Mapping[str, Kind] = {
             root_gb="flavor.disk_gb",
         ),
     ),
-    "volume": Kind(
+    "volume": EventSource(
         _ends("volume", "create", "delete", extend="resize"),
         _traits(**_STORED, type="volume_type_id"),
     ),
-    "snapshot": Kind(
+    "snapshot": EventSource(
         _ends("snapshot", "create", "delete"), _traits(**_STORED, volume_id="volume_id")
     ),
-    "image": Kind(
+    "image": EventSource(
         {"create": "image.create", "activate": "image.activate", "delete": "image.delete"},
         _traits("owner", name="name", status="status", size="size"),
     ),
-    "floating_ip": Kind(_ends("floatingip", "create", "delete"), _traits()),
+    "floating_ip": EventSource(_ends("floatingip", "create", "delete"), _traits()),
 }
 
 
-def traits_of(kind: Kind, row: Row) -> list[list[Any]]:
+def traits_of(kind: EventSource, row: Row) -> list[list[Any]]:
     """Name, type and value of those that a thing has."""
     found = []
     for name, place in kind.traits.items():
@@ -88,7 +88,7 @@ def traits_of(kind: Kind, row: Row) -> list[list[Any]]:
     return found
 
 
-def kinds_of(pattern: str) -> list[Kind]:
+def kinds_of(pattern: str) -> list[EventSource]:
     """Things that have events of such a type."""
     return [
         kind
@@ -97,7 +97,7 @@ def kinds_of(pattern: str) -> list[Kind]:
     ]
 
 
-def why_never(rule: Row) -> str:
+def unmatchable_reason(rule: Row) -> str:
     """Why no event can ever be one that a rule waits for; nothing when one can."""
     kinds = kinds_of(rule["event_type"])
     if not kinds:

@@ -13,7 +13,7 @@ import sqlalchemy as sa
 from core.jobs.queue import Job, Requester
 from core.jobs.worker import Finish, JobHandler, Worker
 from core.sql import rows
-from core.sql.database import Changes, Connection, Happening, after_commit, happenings
+from core.sql.database import Changes, Connection, ResourceEvent, after_commit, happenings
 from core.sql.rows import Row
 from meterd import project_cleanup
 from meterd.accounting import billable_resources
@@ -21,7 +21,7 @@ from meterd.alarms import notifier, time_constraints
 from meterd.alarms.alarms import TABLE, time_text
 from meterd.alarms.definition import ALARM, EVENT
 from meterd.alarms.evaluator import enter
-from meterd.alarms.event import decided, fits
+from meterd.alarms.event import decided, matches
 from meterd.alarms.event_types import CHANGED, KINDS, traits_of
 from meterd.alarms.notifier import JOBS, nothing
 from meterd.service import Service
@@ -38,13 +38,13 @@ def subscribe(service: Service) -> None:
 
     async def hear(db: Connection, changes: Changes) -> None:
         servers = sorted(changes.get("server", ()))
-        changed = [Happening("server", CHANGED, {"id": name}) for name in servers]
+        changed = [ResourceEvent("server", CHANGED, {"id": name}) for name in servers]
         await tell(service, db, [*changed, *happenings(db)])
 
     service.database.accounts.append(hear)
 
 
-async def tell(service: Service, db: Connection, several: Sequence[Happening]) -> None:
+async def tell(service: Service, db: Connection, several: Sequence[ResourceEvent]) -> None:
     """Write down those events for which an alarm waits, with things as they are at the end of the transaction."""
     for one in several:
         kind = KINDS[one.kind]
@@ -54,7 +54,7 @@ async def tell(service: Service, db: Connection, several: Sequence[Happening]) -
         row = await rows.by_id(db, table, one.row["id"]) or dict(one.row)
         project_id = row.get(kind.traits["project_id"])
         waiting = sa.select(TABLE.c.id).where(TABLE.c.project_id == project_id, *WAITING)
-        if project_id is None or not await rows.first(db, waiting.limit(1)):  # as nearly always
+        if project_id is None or not await rows.fetch_one(db, waiting.limit(1)):  # as nearly always
             continue
         now_us, name = service.now_us(), service.new_id()
         event: Row = {"message_id": name, "event_type": kind.types[one.what]}
@@ -72,7 +72,7 @@ async def raise_all(service: Service, row: Row) -> Finish:
         async with service.database.write() as db:
             mine = (TABLE.c.project_id == row["project_id"], *WAITING, TABLE.c.id > after)
             some = sa.select(TABLE).where(*mine).order_by(TABLE.c.id).limit(AT_ONCE)
-            alarms = await rows.rows(db, some)
+            alarms = await rows.fetch_all(db, some)
             if not alarms:
                 return nothing
             await occurred(db, service, alarms, event, row["created_us"])
@@ -88,7 +88,7 @@ async def occurred(
     for alarm in alarms:
         if alarm["state"] == ALARM and not alarm["repeat_actions"]:
             continue
-        if time_constraints.any_open(alarm["time_constraints"], when_us) and fits(
+        if time_constraints.any_open(alarm["time_constraints"], when_us) and matches(
             alarm["rule"], event
         ):
             await enter(db, service, alarm, decided(alarm, event))

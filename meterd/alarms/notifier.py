@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from core.errors import Refused, RingstackError, Unavailable
-from core.http.external_client import Outside
+from core.http.external_client import GuardedClient
 from core.http.ssrf import place
 from core.jobs.queue import Job, JobQueue, Requester
 from core.jobs.worker import Finish, JobHandler
@@ -142,7 +142,7 @@ async def _tell(service: Service, row: Row, url: str, told: Any) -> None:
     _judge(status)
 
 
-async def _signal(service: Service, row: Row, within: action.Inside, told: Any) -> None:
+async def _signal(service: Service, row: Row, within: action.InternalAction, told: Any) -> None:
     """Something of this cloud, as the alarm's owner, who must still be there."""
     owner = row["project_id"], row["user_id"]
     if within.by_right:
@@ -167,7 +167,9 @@ async def post(service: Service, url: str, told: Any, request_id: str) -> int:
     where, body = place(url), msgspec.json.encode(told)
     headers = {"Content-Type": "application/json", "x-openstack-request-id": request_id}
     webhooks = file_in(service.choices).now().webhooks
-    async with Outside(webhooks.allow, webhooks.ports).ask("POST", where, headers, body) as answer:
+    async with GuardedClient(webhooks.allow, webhooks.ports).ask(
+        "POST", where, headers, body
+    ) as answer:
         return answer.status
 
 

@@ -38,7 +38,9 @@ async def page(
             raise bad_request(f"Marker {marker[:80]} not found.")
         statement = statement.where(_behind(columns, last))
     ordered = [column.desc() if descending else column.asc() for column, descending in columns]
-    return await rows.rows(db, statement.order_by(*ordered).limit(min(limit or ROWS_MAX, ROWS_MAX)))
+    return await rows.fetch_all(
+        db, statement.order_by(*ordered).limit(min(limit or ROWS_MAX, ROWS_MAX))
+    )
 
 
 def _behind(columns: list[tuple[sa.ColumnElement[Any], bool]], last: Sequence[Any]) -> Condition:

@@ -43,7 +43,7 @@ class Field(NamedTuple):
     read: Read
 
 
-class Asked(NamedTuple):
+class QueryFilter(NamedTuple):
     """One `q` of a list: `op` is as the client wrote it."""
 
     field: str
@@ -100,7 +100,7 @@ CHANGE_FIELDS: Mapping[
 }
 
 
-def asked(query: Query) -> list[Asked]:
+def asked(query: Query) -> list[QueryFilter]:
     """What `q.field`, `q.op` and `q.value` say, which belong together by their order. Raises Fault 400."""
     given: dict[str, list[str]] = {"field": [], "op": [], "value": [], "type": []}
     for name, value in query.fields:
@@ -115,7 +115,7 @@ def asked(query: Query) -> list[Asked]:
     if count > LEAVES_MAX:
         raise bad_request(f"There are at most {LEAVES_MAX} q.field")
     ops = given["op"] or ["eq"] * count
-    return [Asked(*one) for one in zip(given["field"], ops, given["value"], strict=True)]
+    return [QueryFilter(*one) for one in zip(given["field"], ops, given["value"], strict=True)]
 
 
 def filtered(tree: Any, fields: Mapping[str, Field], own: str, project_id: str | None) -> Condition:

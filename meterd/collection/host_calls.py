@@ -11,14 +11,14 @@ from collections.abc import Sequence
 
 import msgspec
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import JSON, bad_request, forbidden
 from core.api.route import Route
 from core.errors import Corrupt, Unavailable
 from core.telemetry import batches
 from core.telemetry.batches import BATCH_BYTES_MAX, Batch, Reading
 from meterd.collection import servers
-from meterd.collection.resource_registry import Measured, Register, Thing
+from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
 from meterd.collection.settings import SettingsFile
 from meterd.contract import SignedBatch
 from meterd.service import Service
@@ -36,7 +36,7 @@ class HostCalls:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._settings = SettingsFile(service.choices)
-        self._register = Register(service, self._settings)
+        self._register = ResourceRegistry(service, self._settings)
 
     def routes(self) -> list[Route]:
         """What is served."""
@@ -46,15 +46,15 @@ class HostCalls:
             Route("POST", path, RULE, self.take, body_bytes_max=BATCH_BYTES_MAX),
         ]
 
-    async def settings(self, call: Call) -> Answer:
+    async def settings(self, call: ApiRequest) -> ApiResponse:
         """What a host is to measure."""
         _host(call)
         return self._told()
 
-    def _told(self) -> Answer:
-        return Answer(msgspec.json.encode(self._settings.now().servers), headers=(JSON,))
+    def _told(self) -> ApiResponse:
+        return ApiResponse(msgspec.json.encode(self._settings.now().servers), headers=(JSON,))
 
-    async def take(self, call: Call) -> Answer:
+    async def take(self, call: ApiRequest) -> ApiResponse:
         """Keep a batch, once or again: each of its values has its place and its instant."""
         host = _host(call)
         try:
@@ -88,16 +88,18 @@ class HostCalls:
         ):
             raise bad_request("The batch has values that nothing can have.")
 
-    def _measured(self, batch: Batch, found: Sequence[tuple[Thing, Reading]]) -> list[Measured]:
+    def _measured(
+        self, batch: Batch, found: Sequence[tuple[MeteredResource, Reading]]
+    ) -> list[ResourceSample]:
         meters = frozenset(self._settings.now().servers.meters)
         every = (
             (thing, {name: value for name, value in one.values.items() if name in meters})
             for thing, one in found
         )
-        return [Measured(thing, batch.taken_us, values) for thing, values in every if values]
+        return [ResourceSample(thing, batch.taken_us, values) for thing, values in every if values]
 
 
-def _host(call: Call) -> str:
+def _host(call: ApiRequest) -> str:
     """The host in the path, for which the caller may speak. Raises Fault 403."""
     call.allow()
     host = call.variables["host"]

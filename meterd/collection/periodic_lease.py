@@ -17,11 +17,11 @@ async def take(service: Service, name: str, every_s: int) -> bool:
     now_us, every_us = service.now_us(), every_s * SECOND_US
     same = sa.select(turn).where(turn.c.id == name)
     async with service.database.read() as db:  # mostly it is not, and no writer waits
-        if not _is_due(await rows.first(db, same), now_us, every_us):
+        if not _is_due(await rows.fetch_one(db, same), now_us, every_us):
             return False
     due_us = now_us // every_us * every_us + every_us
     async with service.database.write() as db:
-        row = await rows.first(db, same)
+        row = await rows.fetch_one(db, same)
         if not _is_due(row, now_us, every_us):
             return False
         if row is None:

@@ -27,7 +27,13 @@ from core.telemetry.batches import SERVER
 from imaged.states import READABLE
 from imaged.tables.image import image
 from meterd.collection import periodic_lease
-from meterd.collection.resource_registry import OURS, RESOURCES, Measured, Register, Thing
+from meterd.collection.resource_registry import (
+    OURS,
+    RESOURCES,
+    MeteredResource,
+    ResourceRegistry,
+    ResourceSample,
+)
 from meterd.collection.servers import TYPES, name_of, parts_of
 from meterd.collection.settings import SettingsFile
 from meterd.metrics import metrics
@@ -46,7 +52,7 @@ ACCOUNTS_AT_ONCE = 4
 GONE_BUCKETS_MAX = 1000  # of a project: no quota keeps it from making and deleting them without end
 NOBODYS = SERVICE.project_id  # disks that belong to a server: its flavor says how large
 ACCOUNT = "swift_account"  # the type of buckets, too
-Level = tuple[Thing, Mapping[str, float]]
+Level = tuple[MeteredResource, Mapping[str, float]]
 LASTING = (CURRENT, OURS, RESOURCES.c.ended_us.is_(None))
 IS_BUCKET = (RESOURCES.c.type == ACCOUNT) & (
     RESOURCES.c.original_resource_id != RESOURCES.c.project_id
@@ -62,40 +68,44 @@ def _volume(row: Row) -> Level:
         "instance_id": row["instance_id"],
     }
     owner = row["project_id"], row["user_id"], row["created_us"]
-    return Thing("volume", row["id"], *owner, attributes), {"volume.size": row["size"]}
+    return MeteredResource("volume", row["id"], *owner, attributes), {"volume.size": row["size"]}
 
 
 def _copy(row: Row, meter: str) -> Level:
     owner = row["project_id"], row["user_id"], row["created_us"]
-    return Thing("volume", row["id"], *owner, {"display_name": row["name"]}), {meter: row["size"]}
+    return MeteredResource("volume", row["id"], *owner, {"display_name": row["name"]}), {
+        meter: row["size"]
+    }
 
 
 def _image(row: Row) -> Level:
     names = "container_format", "disk_format"
     attributes = {"name": row["name"] or "", **{name: row[name] for name in names}}
-    thing = Thing("image", row["id"], row["owner"], None, row["created_us"], attributes)
+    thing = MeteredResource("image", row["id"], row["owner"], None, row["created_us"], attributes)
     return thing, {"image.size": row["size"] or 0}
 
 
 def _address(row: Row) -> Level:
-    thing = Thing("network", row["id"], row["project_id"], None, row["created_us"], {})
+    thing = MeteredResource("network", row["id"], row["project_id"], None, row["created_us"], {})
     return thing, {"ip.floating": 1}
 
 
-def account_thing(project_id: str, now_us: int) -> Thing:
+def account_resource(project_id: str, now_us: int) -> MeteredResource:
     """The objects of a project. Pure."""
-    return Thing(ACCOUNT, project_id, project_id, None, now_us, {})
+    return MeteredResource(ACCOUNT, project_id, project_id, None, now_us, {})
 
 
-def caller_thing(project_id: str, now_us: int) -> Thing:
+def caller_thing(project_id: str, now_us: int) -> MeteredResource:
     """A project as who asks the APIs. Pure."""
-    return Thing("identity", f"api-{project_id}", project_id, None, now_us, {})
+    return MeteredResource("identity", f"api-{project_id}", project_id, None, now_us, {})
 
 
-def bucket_things(project_id: str, names: Iterable[str], now_us: int) -> dict[str, Thing]:
+def bucket_resources(
+    project_id: str, names: Iterable[str], now_us: int
+) -> dict[str, MeteredResource]:
     """Buckets by their names; those of resources are `PROJECT_BUCKET`, as Ceilometer's. Pure."""
     every = ((name, f"{project_id}_{name}") for name in names if {"/", "\0"}.isdisjoint(name))
-    account = account_thing(project_id, now_us)
+    account = account_resource(project_id, now_us)
     return {name: account._replace(name=own) for name, own in every if len(own) <= CHARS_MAX}
 
 
@@ -105,8 +115,8 @@ def _objects(project_id: str, account: Account, now_us: int) -> Iterator[Level]:
         "storage.objects.size": account.bytes,
         "storage.objects.containers": account.containers,
     }
-    yield account_thing(project_id, now_us), values
-    for name, thing in bucket_things(project_id, account.buckets, now_us).items():
+    yield account_resource(project_id, now_us), values
+    for name, thing in bucket_resources(project_id, account.buckets, now_us).items():
         count, size = account.buckets[name]
         yield thing, {"storage.containers.objects": count, "storage.containers.objects.size": size}
 
@@ -121,16 +131,16 @@ async def in_rows(db: Connection) -> AsyncIterator[Level]:
         .outerjoin(held, held.c.volume_id == volume.c.id)
         .where(volume.c.consumes_quota, volume.c.project_id != NOBODYS)
     )
-    for row in await rows.rows(db, volumes):
+    for row in await rows.fetch_all(db, volumes):
         yield _volume(row)
     own = snapshot.c.consumes_quota, snapshot.c.project_id != NOBODYS
-    for row in await rows.rows(db, sa.select(snapshot).where(*own)):
+    for row in await rows.fetch_all(db, sa.select(snapshot).where(*own)):
         yield _copy(row, "volume.snapshot.size")
-    for row in await rows.rows(db, sa.select(backup)):
+    for row in await rows.fetch_all(db, sa.select(backup)):
         yield _copy(row, "volume.backup.size")
-    for row in await rows.rows(db, sa.select(image).where(image.c.status.in_(READABLE))):
+    for row in await rows.fetch_all(db, sa.select(image).where(image.c.status.in_(READABLE))):
         yield _image(row)
-    for row in await rows.rows(db, sa.select(floatingip)):
+    for row in await rows.fetch_all(db, sa.select(floatingip)):
         yield _address(row)
 
 
@@ -138,7 +148,8 @@ async def servers_there(db: Connection) -> set[str]:
     """Names of all servers, their disks and interfaces, as resources have them."""
     there = sa.select(servers.TABLE.c.id, servers.TABLE.c.number)
     found = {
-        row["id"]: row for row in await rows.rows(db, there.where(servers.TABLE.c.deleted_us == 0))
+        row["id"]: row
+        for row in await rows.fetch_all(db, there.where(servers.TABLE.c.deleted_us == 0))
     }
     names = set(found)
     ids = list(found)
@@ -149,7 +160,7 @@ async def servers_there(db: Connection) -> set[str]:
     return names
 
 
-async def gone(
+async def deleted_resources(
     db: Connection, there: set[str], images: set[str], now_us: int
 ) -> list[tuple[str, int]]:
     """Resources of ours whose thing is not there any more, and since when; of servers and their parts that is known to the microsecond.
@@ -160,7 +171,7 @@ async def gone(
     names = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.type, of
     left = [
         row
-        for row in await rows.rows(db, sa.select(*names).where(*LASTING, ~IS_BUCKET))
+        for row in await rows.fetch_all(db, sa.select(*names).where(*LASTING, ~IS_BUCKET))
         if row["original_resource_id"] not in (images if row["type"] == "image" else there)
     ]
     server_of = {
@@ -171,7 +182,7 @@ async def gone(
     since: dict[str, int] = {}
     were = sorted(set(server_of.values()))
     for at in range(0, len(were), AT_ONCE):
-        some = await rows.among(db, servers.TABLE, "id", were[at : at + AT_ONCE])
+        some = await rows.filter_in(db, servers.TABLE, "id", were[at : at + AT_ONCE])
         since |= {row["id"]: row["deleted_us"] for row in some if row["deleted_us"]}
     return [(row["id"], since.get(server_of.get(row["id"], ""), now_us)) for row in left]
 
@@ -181,18 +192,18 @@ async def buckets_gone(db: Connection, there: set[str], unknown: set[str]) -> li
     names = RESOURCES.c.id, RESOURCES.c.original_resource_id, RESOURCES.c.project_id
     return [
         row["id"]
-        for row in await rows.rows(db, sa.select(*names).where(*LASTING, IS_BUCKET))
+        for row in await rows.fetch_all(db, sa.select(*names).where(*LASTING, IS_BUCKET))
         if row["original_resource_id"] not in there and row["project_id"] not in unknown
     ]
 
 
-class Levels:
+class Pollsters:
     """Looks again and again."""
 
     def __init__(self, service: Service) -> None:
         self._service = service
         self._settings = SettingsFile(service.choices)
-        self._register = Register(service, self._settings)
+        self._register = ResourceRegistry(service, self._settings)
         self._is_left = False  # what there was at the last look could not be kept
 
     async def run_for_ever(self) -> None:
@@ -231,7 +242,9 @@ class Levels:
             there |= await servers_there(db)
             projects = await self._projects(db)
             there |= {caller_thing(row["id"], now_us).name for row in projects}
-            left = await gone(db, there | {row["id"] for row in projects}, images, now_us)
+            left = await deleted_resources(
+                db, there | {row["id"] for row in projects}, images, now_us
+            )
         await self._keep(found, taken_us)
         kept, unknown = await self._accounts(projects)
         await self._keep(kept, taken_us)
@@ -250,7 +263,9 @@ class Levels:
         meters = frozenset(self._settings.now().levels.meters)
         for at in range(0, len(found), AT_ONCE):
             some = (
-                Measured(thing, taken_us, {n: float(v) for n, v in values.items() if n in meters})
+                ResourceSample(
+                    thing, taken_us, {n: float(v) for n, v in values.items() if n in meters}
+                )
                 for thing, values in found[at : at + AT_ONCE]
             )
             await self._register.write([one for one in some if one.values])
@@ -259,7 +274,7 @@ class Levels:
     async def _projects(self, db: Connection) -> list[Row]:
         table = identity.project
         found = sa.select(table.c.id, table.c.name).where(sa.not_(table.c.is_domain))
-        return await rows.rows(db, found)
+        return await rows.fetch_all(db, found)
 
     async def _accounts(self, projects: Iterable[Row]) -> tuple[list[Level], set[str]]:
         """What projects keep as objects, of those that keep anything or have; and those that could not be asked."""
@@ -278,7 +293,7 @@ class Levels:
                     log.warning("objects of project %s are not counted now: %s", row["id"], error)
                     unknown.add(row["id"])
                     continue
-                if account.containers or self._register.knows(account_thing(row["id"], now_us)):
+                if account.containers or self._register.knows(account_resource(row["id"], now_us)):
                     found.extend(_objects(row["id"], account, now_us))
 
         async with asyncio.TaskGroup() as group:

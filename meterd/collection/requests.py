@@ -15,7 +15,7 @@ from core.auth.service_token import SERVICE
 from core.errors import RingstackError
 from meterd.collection.meters import API_REQUEST
 from meterd.collection.pollsters import AT_ONCE, caller_thing
-from meterd.collection.resource_registry import Measured, Register
+from meterd.collection.resource_registry import ResourceRegistry, ResourceSample
 from meterd.collection.settings import SettingsFile
 from meterd.service import Service
 
@@ -31,9 +31,11 @@ class Requests:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._settings = SettingsFile(service.choices)
-        self._register = Register(service, self._settings)
+        self._register = ResourceRegistry(service, self._settings)
         self._counted = Counter[str]()
-        self._left: list[Measured] = []  # written again at the same instant, so that it counts once
+        self._left: list[
+            ResourceSample
+        ] = []  # written again at the same instant, so that it counts once
 
     def count(self, project_id: str) -> None:
         """One more; a caller without a project is nobody's."""
@@ -46,7 +48,9 @@ class Requests:
         counted, self._counted, now_us = self._counted, Counter(), self._service.now_us()
         if API_REQUEST in self._settings.now().traffic:
             self._left = [
-                Measured(caller_thing(project_id, now_us), now_us, {API_REQUEST: float(count)})
+                ResourceSample(
+                    caller_thing(project_id, now_us), now_us, {API_REQUEST: float(count)}
+                )
                 for project_id, count in counted.items()
             ]
             await self._write()

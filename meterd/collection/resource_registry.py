@@ -38,7 +38,7 @@ AT_ONCE = 50  # resources in one transaction
 CHARS_MAX = 255
 
 
-class Thing(NamedTuple):
+class MeteredResource(NamedTuple):
     """What is measured, as it is now. `name`: its id, or any text that is its own among all things."""
 
     type: str
@@ -54,10 +54,10 @@ class Thing(NamedTuple):
         return resource_id(self.name, CREATOR)
 
 
-class Measured(NamedTuple):
+class ResourceSample(NamedTuple):
     """A thing, and what its meters showed at an instant."""
 
-    thing: Thing
+    thing: MeteredResource
     taken_us: int
     values: Mapping[str, float]
 
@@ -69,14 +69,14 @@ class Metric(NamedTuple):
     policy: str
 
 
-class Held(NamedTuple):
+class StoredResource(NamedTuple):
     """A resource as it stands in its row, with the metrics that we have made."""
 
     row: Row
     metrics: dict[str, Metric]
     seen_us: int
 
-    def yields_to(self, thing: Thing) -> bool:
+    def yields_to(self, thing: MeteredResource) -> bool:
         """Whether a thing with its id may have it. Users choose the ids of images: such a one takes nothing that is another's."""
         if thing.type != "image":
             return True
@@ -84,7 +84,7 @@ class Held(NamedTuple):
             return bool(self.row["type"] == "image")
         return bool(self.row["creator_project_id"] == thing.project_id)
 
-    def tells(self, thing: Thing) -> bool:
+    def tells(self, thing: MeteredResource) -> bool:
         """Whether nothing is to be changed."""
         row = self.row
         return (
@@ -98,30 +98,30 @@ class Held(NamedTuple):
         )
 
 
-class Register:
+class ResourceRegistry:
     """What is known of them in this process."""
 
     def __init__(self, service: Service, settings: SettingsFile) -> None:
         self._service, self._settings = service, settings
-        self._held: dict[str, Held] = {}
+        self._held: dict[str, StoredResource] = {}
         self._keep_s: dict[str, int] = {}  # by archive policy
         self._keep_us = 0  # when that was read
 
-    def knows(self, thing: Thing) -> bool:
+    def knows(self, thing: MeteredResource) -> bool:
         """Whether it has been measured before, by this process."""
         return thing.id in self._held
 
-    async def write(self, several: Sequence[Measured]) -> None:
+    async def write(self, several: Sequence[ResourceSample]) -> None:
         """Keep what was measured. Raises Unavailable and Full: then it is to be written again."""
         await self._make(several)
         await self._write(several)
 
-    async def write_late(self, several: Sequence[Measured]) -> None:
+    async def write_late(self, several: Sequence[ResourceSample]) -> None:
         """Keep what was measured of things that have changed or gone since: only where there are metrics."""
         await self._see([one for one in several if one.thing.id not in self._held])
         await self._write(several)
 
-    async def _write(self, several: Sequence[Measured]) -> None:
+    async def _write(self, several: Sequence[ResourceSample]) -> None:
         found = [
             (metric, one.taken_us * 1000, one.values[name])
             for one in several
@@ -145,7 +145,7 @@ class Register:
         if is_known and abs(now_us - self._keep_us) < SURE_US:
             return
         async with self._service.database.read() as db:
-            found = await rows.rows(db, sa.select(POLICIES))
+            found = await rows.fetch_all(db, sa.select(POLICIES))
         self._keep_s = {row["name"]: archive_policy.keep_s(row) for row in found}
         self._keep_us = now_us
         for name, held in list(self._held.items()):  # what is there is read again before
@@ -154,7 +154,7 @@ class Register:
 
     # -- rows ----------------------------------------------------------------------------------
 
-    def _is_known(self, one: Measured) -> bool:
+    def _is_known(self, one: ResourceSample) -> bool:
         held = self._held.get(one.thing.id)
         if held is None or abs(self._service.now_us() - held.seen_us) > SURE_US:
             return False
@@ -162,7 +162,7 @@ class Register:
             return True
         return held.tells(one.thing) and one.values.keys() <= held.metrics.keys()
 
-    async def _see(self, several: Sequence[Measured]) -> None:
+    async def _see(self, several: Sequence[ResourceSample]) -> None:
         if several:
             async with self._service.database.read() as db:
                 await self._read(db, [one.thing.id for one in several])
@@ -178,9 +178,9 @@ class Register:
                 for one in metrics_of.get(row["id"], ())
                 if one["creator_user_id"] == SERVICE.user_id
             }
-            self._held[row["id"]] = Held(row, known, self._service.now_us())
+            self._held[row["id"]] = StoredResource(row, known, self._service.now_us())
 
-    async def _make(self, several: Sequence[Measured]) -> None:
+    async def _make(self, several: Sequence[ResourceSample]) -> None:
         unsure = [one for one in several if not self._is_known(one)]
         await self._see(unsure)
         new = list({one.thing.id: one for one in unsure if not self._is_known(one)}.values())
@@ -200,7 +200,7 @@ class Register:
                 raise
             await metrics.forget(self._service, lost)
 
-    async def _tell(self, db: Connection, one: Measured) -> list[str]:
+    async def _tell(self, db: Connection, one: ResourceSample) -> list[str]:
         """Make a resource and its metrics what they should be. Returns metrics of others that were in the way."""
         thing, held = one.thing, self._held.get(one.thing.id)
         lost: list[str] = []
@@ -246,7 +246,7 @@ class Register:
         self, db: Connection, thing_id: str, names: Collection[str]
     ) -> list[str]:
         same = (METRICS.c.resource_id == thing_id, METRICS.c.name.in_(names))
-        taken = [row["id"] for row in await rows.rows(db, sa.select(METRICS).where(*same))]
+        taken = [row["id"] for row in await rows.fetch_all(db, sa.select(METRICS).where(*same))]
         if taken:
             await rows.delete(db, METRICS, METRICS.c.id.in_(taken))
         settings = self._settings.now()
@@ -277,7 +277,7 @@ class Register:
         """Have the archive policy say what the operator's file says."""
         wanted, same = self._settings.now().policy, POLICIES.c.name == POLICY
         async with self._service.database.read() as db:
-            row = await rows.first(db, sa.select(POLICIES).where(same))
+            row = await rows.fetch_one(db, sa.select(POLICIES).where(same))
         if row is not None and any(row[name] != value for name, value in wanted.items()):
             async with self._service.database.write() as db:
                 await rows.update_where(db, POLICIES, wanted, same)

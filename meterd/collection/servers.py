@@ -13,7 +13,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from core.telemetry.batches import DISK, INTERFACE, SERVER, Reading
-from meterd.collection.resource_registry import RESOURCES, Thing
+from meterd.collection.resource_registry import RESOURCES, MeteredResource
 from networkd.contract import tap_name
 
 GROUP = "metering.server_group"  # of a server's metadata: by it Heat's alarms know the servers of a stack
@@ -29,7 +29,7 @@ def name_of(row: Row, kind: str, part: str) -> str:
     return f"instance-{row['number']:08x}-{row['id']}-{part}"
 
 
-def thing_of(row: Row, kind: str, part: str) -> Thing:
+def to_resource(row: Row, kind: str, part: str) -> MeteredResource:
     """What is told of it. Pure."""
     if kind == SERVER:
         attributes = {
@@ -47,7 +47,7 @@ def thing_of(row: Row, kind: str, part: str) -> Thing:
         attributes = {"name": part, "instance_id": row["id"]}
     owner = row["project_id"], row["user_id"]
     started_us = row["launched_us"] or row["created_us"]
-    return Thing(TYPES[kind], name_of(row, kind, part), *owner, started_us, attributes)
+    return MeteredResource(TYPES[kind], name_of(row, kind, part), *owner, started_us, attributes)
 
 
 def with_sizes(row: Row, one: Reading) -> Reading:
@@ -59,11 +59,11 @@ def with_sizes(row: Row, one: Reading) -> Reading:
     return replace(one, values={**one.values, **{name: float(gb) for name, gb in sizes.items()}})
 
 
-class Found(NamedTuple):
+class HostResources(NamedTuple):
     """Of which things the readings of a host are: those that it has, and those that it had then."""
 
-    now: Sequence[tuple[Thing, Reading]]
-    then: Sequence[tuple[Thing, Reading]]
+    now: Sequence[tuple[MeteredResource, Reading]]
+    then: Sequence[tuple[MeteredResource, Reading]]
 
 
 async def parts_of(db: Connection, server_ids: Sequence[str]) -> set[tuple[str, str, str]]:
@@ -76,24 +76,26 @@ async def parts_of(db: Connection, server_ids: Sequence[str]) -> set[tuple[str, 
     }
 
 
-async def owned(db: Connection, host: str, taken_us: int, readings: Sequence[Reading]) -> Found:
+async def owned(
+    db: Connection, host: str, taken_us: int, readings: Sequence[Reading]
+) -> HostResources:
     """What a host may report of. Readings of other servers, and of what is no device of theirs (config drives), are left out."""
     held = {row["id"]: row for row in await servers.of_host(db, host)}
     named = {one.server_id for one in readings}
     parts = await parts_of(db, sorted(named & held.keys()))
     now = [
-        (thing_of(held[one.server_id], one.kind, one.part), with_sizes(held[one.server_id], one))
+        (to_resource(held[one.server_id], one.kind, one.part), with_sizes(held[one.server_id], one))
         for one in readings
         if one.server_id in held
         and (one.kind == SERVER or (one.server_id, one.kind, one.part) in parts)
     ]
     left = await _had(db, host, taken_us, sorted(named - held.keys()))
     then = [
-        (thing_of(left[one.server_id], one.kind, one.part), one)
+        (to_resource(left[one.server_id], one.kind, one.part), one)
         for one in readings
         if one.server_id in left
     ]
-    return Found(now, then)
+    return HostResources(now, then)
 
 
 async def _had(
@@ -102,9 +104,9 @@ async def _had(
     """Servers that were on a host at an instant, as far as their resources tell, and are elsewhere or gone."""
     if not server_ids:
         return {}
-    former = await rows.rows(db, sa.select(RESOURCES).where(RESOURCES.c.id.in_(server_ids)))
+    former = await rows.fetch_all(db, sa.select(RESOURCES).where(RESOURCES.c.id.in_(server_ids)))
     were = {row["id"] for row in former if _was_on(row, host, taken_us)}
-    found = await rows.among(db, servers.TABLE, "id", sorted(were))
+    found = await rows.filter_in(db, servers.TABLE, "id", sorted(were))
     return {row["id"]: row for row in found}
 
 

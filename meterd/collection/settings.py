@@ -24,7 +24,7 @@ from meterd.metrics import archive_policy
 from meterd.metrics.archive_policies import SPANS
 from meterd.metrics.fault import InputFault, wrong_value
 from meterd.metrics.times import SECOND_NS
-from meterd.metrics.validators import Check, fields, listed, mapping, span, text, whole
+from meterd.metrics.validators import Check, fields, integer, listed, mapping, span, text
 from meterd.metrics.validators import Path as Place
 
 log = logging.getLogger("ringstack.metering")
@@ -157,7 +157,7 @@ CHECK = fields(
         "other_policies": mapping(_meter, text(255, 1), len(UNITS)),
         "batches": fields({"timespan": _seconds}),
         "usage": fields({"timespan": _seconds}),
-        "webhooks": fields({"allow": listed(_network), "ports": listed(whole(1, 65_535))}),
+        "webhooks": fields({"allow": listed(_network), "ports": listed(integer(1, 65_535))}),
     }
 )
 

@@ -9,13 +9,13 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import Route
 from core.sql.rows import Row
 from meterd.metrics import arguments, metrics, reading, resource_history, resources, selection
 from meterd.metrics.fault import InputFault, MetricFault
 from meterd.metrics.operations import Reader, Reference
-from meterd.metrics.reading import Asked, Referred, answered, job_of
+from meterd.metrics.reading import MeasuresQuery, Referred, answered, job_of
 from meterd.metrics.validators import body_of, fields, text, uuid_text
 from meterd.service import Service
 
@@ -30,12 +30,12 @@ def _any(value: Any, path: Any) -> Any:
 BODY = fields({"operations": _any, "resource_type": text(), "search": _any}, ("operations",))
 
 
-class Question(NamedTuple):
+class AggregateQuery(NamedTuple):
     """What is to be worked out, from which metrics, and how it is to be told."""
 
     operations: Any
     references: list[Reference]
-    about: Asked
+    about: MeasuresQuery
     groups: list[str]
     details: bool
 
@@ -56,7 +56,7 @@ class Aggregates:
         large = partial(Route, body_bytes_max=BODY_BYTES_MAX)
         return [large("POST", "/v1/aggregates", "get metric", self.aggregates)]
 
-    async def aggregates(self, call: Call) -> Any:
+    async def aggregates(self, call: ApiRequest) -> Any:
         """Operations on metrics that are named by their ids, or by name within resources that are searched for."""
         history, details = (arguments.flag(call, name) for name in ("use_history", "details"))
         about = reading.asked(self._service, call)
@@ -65,8 +65,8 @@ class Aggregates:
         body = BODY(body_of(call), ())
         reader = Reader()
         operations = reader.operations(body["operations"], ("operations",))
-        groups = sorted(set(arguments.every(call, "groupby")))
-        question = Question(operations, list(reader.references), about, groups, details)
+        groups = sorted(set(arguments.get_all(call, "groupby")))
+        question = AggregateQuery(operations, list(reader.references), about, groups, details)
         if "resource_type" not in body and "search" not in body:
             return await self._of_ids(call, question)
         for name in ("resource_type", "search"):
@@ -75,7 +75,7 @@ class Aggregates:
         work = self._of_history if history and groups else self._of_resources
         return await work(call, question, body)
 
-    async def _of_ids(self, call: Call, question: Question) -> Any:
+    async def _of_ids(self, call: ApiRequest, question: AggregateQuery) -> Any:
         references = question.references
         names = [uuid_text(name) or "" for name, _ in references]
         if "" in names:
@@ -103,7 +103,7 @@ class Aggregates:
         found: list[Any] = await self._service.measures.calculate("metric.aggregates", jobs)
         return [answered(answer) for answer in found]
 
-    async def _of_resources(self, call: Call, question: Question, body: Row) -> Any:
+    async def _of_resources(self, call: ApiRequest, question: AggregateQuery, body: Row) -> Any:
         kind, found = await selection.searched(
             self._service, call, body["resource_type"], body["search"], question.groups
         )
@@ -129,7 +129,7 @@ class Aggregates:
             bodies.append({"group": group, "measures": measures})
         return bodies if question.groups else bodies[0]["measures"]
 
-    async def _of_history(self, call: Call, question: Question, body: Row) -> Any:
+    async def _of_history(self, call: ApiRequest, question: AggregateQuery, body: Row) -> Any:
         """Each resource counts in the group that it was in at the time."""
         kind, found = await selection.searched(
             self._service,

@@ -8,8 +8,8 @@ from typing import Any
 
 import msgspec
 
-from core.api.app import App, Authenticate, Dialect
-from core.api.call import Call
+from core.api.app import ApiConventions, App, Authenticate
+from core.api.call import ApiRequest
 from core.api.fault import Fault
 from core.api.route import Handler, Route, RouteTable
 from core.http.server import Request, Response
@@ -23,7 +23,7 @@ from meterd.metrics.batches import Batches
 from meterd.metrics.defaults import fill
 from meterd.metrics.discovery import Discovery
 from meterd.metrics.fault import page_of, refusal
-from meterd.metrics.legacy_aggregation import Across
+from meterd.metrics.legacy_aggregation import LegacyAggregation
 from meterd.metrics.metric_routes import Metrics
 from meterd.metrics.metrics import sweep
 from meterd.metrics.resource_routes import Resources
@@ -51,7 +51,7 @@ def _open(handler: Handler) -> Handler:
     """What is not there may be told to everybody: ids are no secrets, and clients make what they miss."""
 
     @wraps(handler)
-    async def answer(call: Call) -> Any:
+    async def answer(call: ApiRequest) -> Any:
         call.absence_is_open = True
         return await handler(call)
 
@@ -71,7 +71,7 @@ def routes_of(service: Service) -> list[Route]:
         HostCalls(service),
         TrafficCalls(service),
         Usage(service),
-        Across(service),
+        LegacyAggregation(service),
     )
     every = [route for one in several for route in one.routes()]
     return [route._replace(handler=_open(route.handler)) for route in every]
@@ -119,5 +119,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.metric_policy,
         authenticate=authenticate,
         address=address,
-        dialect=Dialect(refusal),
+        dialect=ApiConventions(refusal),
     )

@@ -8,7 +8,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
@@ -16,7 +16,7 @@ from core.sql.rows import Row
 from meterd import tables
 from meterd.metrics import archive_policy
 from meterd.metrics.fault import MetricFault, wrong_value
-from meterd.metrics.validators import body_of, fields, listed, span, text, whole
+from meterd.metrics.validators import body_of, fields, integer, listed, span, text
 from meterd.service import Service
 
 POLICIES = tables.archive_policy
@@ -27,7 +27,7 @@ TOP, RULE_TOP = "/v1/archive_policy", "/v1/archive_policy_rule"
 ONE, ONE_RULE = f"{TOP}/{{name}}", f"{RULE_TOP}/{{name}}"
 RULES_MAX = 1000
 SPANS = listed(
-    fields({"granularity": span, "points": whole(1), "timespan": span}),
+    fields({"granularity": span, "points": integer(1), "timespan": span}),
     least=1,
     most=archive_policy.SPANS_MAX,
 )
@@ -42,13 +42,13 @@ def _method(value: Any, path: tuple[Any, ...]) -> str:
 GIVEN = fields(
     {
         "name": text(255, 1),
-        "back_window": whole(0),
+        "back_window": integer(0),
         "definition": SPANS,
         "aggregation_methods": listed(_method),
     },
     ("name", "definition"),
 )
-CHANGE = fields({"definition": SPANS, "back_window": whole(0)}, ("definition",))
+CHANGE = fields({"definition": SPANS, "back_window": integer(0)}, ("definition",))
 RULE = fields(
     {"name": text(255, 1), "metric_pattern": text(255), "archive_policy_name": text()},
     ("name", "metric_pattern", "archive_policy_name"),
@@ -58,13 +58,13 @@ RENAME = fields({"name": text(255, 1)}, ("name",))
 
 async def policy_named(db: Connection, name: str) -> Row | None:
     """The row of an archive policy."""
-    return await rows.first(db, sa.select(POLICIES).where(POLICIES.c.name == name))
+    return await rows.fetch_one(db, sa.select(POLICIES).where(POLICIES.c.name == name))
 
 
 async def rules_in_order(db: Connection) -> list[Row]:
     """All rules, the one that is asked first first."""
     order = (RULES.c.metric_pattern.desc(), RULES.c.name)
-    return await rows.rows(db, sa.select(RULES).order_by(*order))
+    return await rows.fetch_all(db, sa.select(RULES).order_by(*order))
 
 
 def policy_for(rules: Iterable[Row], metric_name: str | None) -> str:
@@ -102,14 +102,14 @@ class ArchivePolicies:
             Route("DELETE", ONE_RULE, "delete archive policy rule", self.delete_rule, 204),
         ]
 
-    async def index(self, call: Call) -> list[dict[str, Any]]:
+    async def index(self, call: ApiRequest) -> list[dict[str, Any]]:
         """All policies."""
         call.allow()
         async with self._database.read() as db:
-            held = await rows.rows(db, sa.select(POLICIES).order_by(POLICIES.c.name))
+            held = await rows.fetch_all(db, sa.select(POLICIES).order_by(POLICIES.c.name))
         return [archive_policy.shown(row) for row in held]
 
-    async def create(self, call: Call) -> Answer:
+    async def create(self, call: ApiRequest) -> ApiResponse:
         """Keep one."""
         call.allow()
         given = GIVEN(body_of(call), ())
@@ -129,22 +129,22 @@ class ArchivePolicies:
                 raise MetricFault(409, f"Archive policy {row['name']} already exists")
             await rows.insert(db, POLICIES, row)
         where = (("Location", call.url("v1", "archive_policy", row["name"])),)
-        return Answer(archive_policy.shown(row), headers=where)
+        return ApiResponse(archive_policy.shown(row), headers=where)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         call.allow()
         async with self._database.read() as db:
             return archive_policy.shown(await self._one(db, call))
 
-    async def _one(self, db: Connection, call: Call) -> Row:
+    async def _one(self, db: Connection, call: ApiRequest) -> Row:
         name = call.variables["name"]
         row = await policy_named(db, name)
         if row is None:
             raise no_such_policy(name, 404)
         return row
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Show more or fewer points of the same granularities."""
         call.allow()
         async with self._database.read() as db:
@@ -168,7 +168,7 @@ class ArchivePolicies:
             await rows.update_where(db, POLICIES, changes, POLICIES.c.name == row["name"])
         return archive_policy.shown(row | changes)
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Forget one that nothing names."""
         call.allow()
         async with self._database.write() as db:
@@ -178,13 +178,13 @@ class ArchivePolicies:
                     raise MetricFault(400, f"Archive policy {name} is still in use")
             await rows.delete(db, POLICIES, POLICIES.c.name == name)
 
-    async def rule_index(self, call: Call) -> list[Row]:
+    async def rule_index(self, call: ApiRequest) -> list[Row]:
         """All rules, in the order in which they are asked."""
         call.allow()
         async with self._database.read() as db:
             return await rules_in_order(db)
 
-    async def create_rule(self, call: Call) -> Answer:
+    async def create_rule(self, call: ApiRequest) -> ApiResponse:
         """Keep a rule."""
         call.allow()
         row = RULE(body_of(call), ())
@@ -198,26 +198,26 @@ class ArchivePolicies:
                 raise MetricFault(400, f"There are {RULES_MAX} rules already")
             await rows.insert(db, RULES, row)
         where = (("Location", call.url("v1", "archive_policy_rule", row["name"])),)
-        return Answer(row, headers=where)
+        return ApiResponse(row, headers=where)
 
     @staticmethod
     async def _rule(db: Connection, name: str) -> Row | None:
-        return await rows.first(db, sa.select(RULES).where(RULES.c.name == name))
+        return await rows.fetch_one(db, sa.select(RULES).where(RULES.c.name == name))
 
-    async def _one_rule(self, db: Connection, call: Call) -> Row:
+    async def _one_rule(self, db: Connection, call: ApiRequest) -> Row:
         name = call.variables["name"]
         row = await self._rule(db, name)
         if row is None:
             raise MetricFault(404, f"Archive policy rule {name} does not exist")
         return row
 
-    async def show_rule(self, call: Call) -> Row:
+    async def show_rule(self, call: ApiRequest) -> Row:
         """One rule."""
         call.allow()
         async with self._database.read() as db:
             return await self._one_rule(db, call)
 
-    async def rename_rule(self, call: Call) -> Row:
+    async def rename_rule(self, call: ApiRequest) -> Row:
         """Give a rule another name."""
         call.allow()
         async with self._database.read() as db:
@@ -234,7 +234,7 @@ class ArchivePolicies:
             await rows.update_where(db, RULES, {"name": name}, RULES.c.name == row["name"])
         return row | {"name": name}
 
-    async def delete_rule(self, call: Call) -> None:
+    async def delete_rule(self, call: ApiRequest) -> None:
         """Forget a rule."""
         call.allow()
         async with self._database.write() as db:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from meterd.metrics.fault import MetricFault, wrong_argument
 from meterd.metrics.times import instant_ns, span_ns
 
@@ -14,7 +14,7 @@ NO = frozenset({"f", "false", "off", "n", "no", "0"})
 CALENDAR = frozenset("YHQMW")  # years, halves, quarters, months and weeks
 
 
-def flag(call: Call, name: str, *, default: bool = False) -> bool:
+def flag(call: ApiRequest, name: str, *, default: bool = False) -> bool:
     """Yes or no. Raises 400."""
     raw = call.query.get(name)
     word = "" if raw is None else raw.strip().lower()
@@ -23,12 +23,12 @@ def flag(call: Call, name: str, *, default: bool = False) -> bool:
     raise MetricFault(400, f"Unable to parse `{name}': Unrecognized value '{raw[:80]}'")
 
 
-def every(call: Call, name: str) -> list[str]:
+def get_all(call: ApiRequest, name: str) -> list[str]:
     """All values of a field that may be there several times."""
     return [value for field, value in call.query.fields if field == name]
 
 
-def _read(call: Call, name: str, read: Callable[[str], Any], reason: str = "") -> Any:
+def _read(call: ApiRequest, name: str, read: Callable[[str], Any], reason: str = "") -> Any:
     raw = call.query.get(name)
     if raw is None:
         return None
@@ -38,7 +38,7 @@ def _read(call: Call, name: str, read: Callable[[str], Any], reason: str = "") -
         raise wrong_argument(name, reason or str(error)) from None
 
 
-def instant(call: Call, name: str, now_ns: int) -> int | None:
+def instant(call: ApiRequest, name: str, now_ns: int) -> int | None:
     """An instant in ns, or None. Raises 400."""
     found: int | None = _read(
         call, name, lambda raw: instant_ns(raw, now_ns), "Must be a datetime or a timestamp"
@@ -46,13 +46,13 @@ def instant(call: Call, name: str, now_ns: int) -> int | None:
     return found
 
 
-def granularity(call: Call) -> int | None:
+def granularity(call: ApiRequest) -> int | None:
     """A step in ns, or None. Raises 400."""
     found: int | None = _read(call, "granularity", span_ns)
     return found
 
 
-def resampling(call: Call) -> int | str | None:
+def resampling(call: ApiRequest) -> int | str | None:
     """A step in ns or a letter of CALENDAR. Raises 400, also when no granularity says from what."""
     raw = call.query.get("resample")
     if not raw:

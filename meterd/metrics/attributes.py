@@ -17,10 +17,10 @@ from meterd.metrics.validators import (
     fields,
     flag,
     identifier,
+    integer,
     optional,
     real,
     text,
-    whole,
 )
 
 Spec = dict[str, Any]  # type, required, and the limits that the type has
@@ -36,7 +36,7 @@ TAKEN = frozenset(
     }
 )
 LIMITS: Mapping[str, Mapping[str, Check]] = {
-    "string": {"min_length": whole(0, CHARS_MAX), "max_length": whole(1, CHARS_MAX)},
+    "string": {"min_length": integer(0, CHARS_MAX), "max_length": integer(1, CHARS_MAX)},
     "number": {"min": optional(real), "max": optional(real)},
     "uuid": {},
     "bool": {},

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Any
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import Route
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -59,13 +59,13 @@ class Batches:
         names = sorted({row["resource_id"] for row in found if row["resource_id"]})
         return {row["id"]: row for row in await resources.by_ids(db, names)}
 
-    async def _allow(self, db: Connection, call: Call, found: list[Row]) -> None:
+    async def _allow(self, db: Connection, call: ApiRequest, found: list[Row]) -> None:
         """Raises 403 if one is not the caller's."""
         owners = await self._owners(db, found)
         for row in found:
             call.allow(None, metrics.facts(row, owners.get(row["resource_id"])))
 
-    async def by_id(self, call: Call) -> None:
+    async def by_id(self, call: ApiRequest) -> None:
         """`{metric id: [measure, …]}`."""
         body = mapping(identifier, _any, METRICS_MAX)(body_of(call), ())
         async with self._database.read() as db:
@@ -82,7 +82,7 @@ class Batches:
         points = {name: await reader.points(some, (name,)) for name, some in body.items()}
         await measures.keep(self._service, found, policies, points)
 
-    async def by_name(self, call: Call) -> None:
+    async def by_name(self, call: ApiRequest) -> None:
         """`{resource id: {metric's name: [measure, …]}}`; with `create_metrics`, metrics that are missing are made."""
         asking = id_by(creator.creator_of(call.identity))
         original: dict[str, str] = {}
@@ -113,7 +113,7 @@ class Batches:
         await measures.keep(self._service, by_id, policies, told)
 
     async def _found(
-        self, call: Call, body: dict[str, dict[str, Row]], original: dict[str, str]
+        self, call: ApiRequest, body: dict[str, dict[str, Row]], original: dict[str, str]
     ) -> dict[tuple[str, str], Row]:
         """The metrics that a body names. Raises 400 for what is missing and may not be made."""
         async with self._database.read() as db:
@@ -132,7 +132,7 @@ class Batches:
 
     @staticmethod
     async def _resources(
-        db: Connection, call: Call, missing: list[tuple[str, str]], original: dict[str, str]
+        db: Connection, call: ApiRequest, missing: list[tuple[str, str]], original: dict[str, str]
     ) -> None:
         """Raises 400 when a resource that is to get metrics is not there, 403 when it is not the caller's."""
         owners = sorted({owner for owner, _ in missing})
@@ -148,7 +148,7 @@ class Batches:
             call.allow("update resource", resources.facts(row))
 
     async def _made(
-        self, call: Call, body: dict[str, dict[str, Row]], original: dict[str, str]
+        self, call: ApiRequest, body: dict[str, dict[str, Row]], original: dict[str, str]
     ) -> dict[tuple[str, str], Row]:
         """Some metrics, of which others may have made a few meanwhile."""
         async with self._database.write() as db:

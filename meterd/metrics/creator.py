@@ -7,7 +7,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import forbidden
 from core.auth.identity import Identity
 from core.sql.rows import Row
@@ -40,7 +40,7 @@ def column_of(table: sa.FromClause) -> sa.ColumnElement[str]:
 
 
 def visible(
-    call: Call,
+    call: ApiRequest,
     rule: str,
     table: sa.FromClause,
     project_of_resource: sa.ColumnElement[bool] | None,

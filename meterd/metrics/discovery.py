@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import OWN, PUBLIC, Route
 from meterd.metrics.archive_policy import METHODS
 from meterd.metrics.arguments import flag
@@ -30,27 +30,27 @@ class Discovery:
         ]
 
 
-async def versions(call: Call) -> dict[str, Any]:
+async def versions(call: ApiRequest) -> dict[str, Any]:
     """The one version, and the build."""
     links = [{"rel": "self", "href": call.url("v1", "")}]
     version = {"id": "v1.0", "status": "CURRENT", "updated": "2015-03-19", "links": links}
     return {"build": SPOKEN, "versions": [version]}
 
 
-async def parts(call: Call) -> dict[str, Any]:
+async def parts(call: ApiRequest) -> dict[str, Any]:
     """Where everything is."""
     links = [{"rel": "self", "href": call.url("v1")}]
     links += [{"rel": name, "href": call.url("v1", name)} for name in PARTS]
     return {"version": "1.0", "links": links}
 
 
-async def capabilities(call: Call) -> dict[str, list[str]]:
+async def capabilities(call: ApiRequest) -> dict[str, list[str]]:
     """All aggregation methods."""
     del call
     return {"aggregation_methods": sorted(METHODS)}
 
 
-async def status(call: Call) -> dict[str, Any]:
+async def status(call: ApiRequest) -> dict[str, Any]:
     """Whoever writes measures is answered when they can be read, so none wait."""
     call.allow()
     storage: dict[str, Any] = {"summary": {"metrics": 0, "measures": 0}}

@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import Route
 from core.sql.rows import Row
 from meterd.metrics import arguments, metrics, reading, resources, selection
@@ -28,7 +28,7 @@ from meterd.service import Service
 IDS = listed(identifier, most=selection.METRICS_MAX)
 
 
-class Across:
+class LegacyAggregation:
     """One series of several metrics, and values that fit a query."""
 
     def __init__(self, service: Service) -> None:
@@ -47,13 +47,13 @@ class Across:
             large("POST", "/v1/search/metric", "search metric", self.search),
         ]
 
-    async def across(self, call: Call) -> Any:
+    async def across(self, call: ApiRequest) -> Any:
         """Metrics by their ids, aggregated once more across them."""
-        given = arguments.every(call, "metric") if call.request.method == "GET" else body_of(call)
+        given = arguments.get_all(call, "metric") if call.request.method == "GET" else body_of(call)
         found = await self._named(call, given)
         return await self._across(call, found, list(found.metrics.values()))
 
-    async def _named(self, call: Call, given: Any) -> Named:
+    async def _named(self, call: ApiRequest, given: Any) -> Named:
         """Metrics by their ids. Raises 400, 403, 404."""
         names = IDS(given, ())
         found = await selection.by_ids(self._service, call, names)
@@ -63,9 +63,9 @@ class Across:
         call.allowed = True
         return found
 
-    async def across_resources(self, call: Call) -> Any:
+    async def across_resources(self, call: ApiRequest) -> Any:
         """The metric of a name of all resources that fit a query, also by groups."""
-        groups = sorted(set(arguments.every(call, "groupby")))
+        groups = sorted(set(arguments.get_all(call, "groupby")))
         async with self._database.read() as db:
             await type_named(db, call.variables["type"])
         tree = filter_of(call) or {}
@@ -98,7 +98,7 @@ class Across:
             return bodies
         return bodies[0]["measures"] if bodies else []
 
-    async def _across(self, call: Call, named: Named, found: Sequence[Row]) -> Any:
+    async def _across(self, call: ApiRequest, named: Named, found: Sequence[Row]) -> Any:
         """Measures of several metrics as one series."""
         about = reading.asked(self._service, call)
         resample = arguments.resampling(call)
@@ -128,9 +128,9 @@ class Across:
         (answer,) = await self._service.measures.calculate("metric.aggregates", [job])
         return msgspec.Raw(answered(answer)["aggregated"])
 
-    async def search(self, call: Call) -> Any:
+    async def search(self, call: ApiRequest) -> Any:
         """Measures whose values fit a query."""
-        found = await self._named(call, arguments.every(call, "metric_id"))
+        found = await self._named(call, arguments.get_all(call, "metric_id"))
         if not call.raw:
             raise MetricFault(400, "No query specified in body")
         query = checked(body_of(call))
@@ -141,7 +141,7 @@ class Across:
             except MetricFault:
                 raise MetricFault(400, f"Invalid value for {name}") from None
         method = call.query.get("aggregation") or "mean"
-        steps = [_step(one) for one in arguments.every(call, "granularity")]
+        steps = [_step(one) for one in arguments.get_all(call, "granularity")]
         asked = []
         for row in found.metrics.values():
             policy = found.policy_of(row)

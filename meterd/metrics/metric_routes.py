@@ -6,7 +6,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
@@ -60,7 +60,7 @@ class Metrics:
             ]
         return found
 
-    async def _one(self, db: Connection, call: Call) -> tuple[Row, Row | None]:
+    async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row | None]:
         """The metric of the address and its resource, if the caller may."""
         metric_id = call.variables.get("metric_id")
         if metric_id is not None:
@@ -71,15 +71,15 @@ class Metrics:
             name = call.variables["name"]
             wanted = (METRICS.c.resource_id == resource["id"]) & (METRICS.c.name == name)
             missing = metrics.no_such_metric(name)
-        row = await rows.first(db, sa.select(METRICS).where(wanted))
+        row = await rows.fetch_one(db, sa.select(METRICS).where(wanted))
         if row is None:
             raise missing
         same = (RESOURCES.c.id == row["resource_id"], resources.CURRENT)
-        owner = await rows.first(db, sa.select(RESOURCES).where(*same))
+        owner = await rows.fetch_one(db, sa.select(RESOURCES).where(*same))
         call.allow(None, metrics.facts(row, owner))
         return row, owner
 
-    async def index(self, call: Call) -> Answer:
+    async def index(self, call: ApiRequest) -> ApiResponse:
         """Metrics that the caller may see."""
         page = page_of(call, "id:asc")
         project = call.identity.project_id
@@ -100,7 +100,7 @@ class Metrics:
             found = await self._page(db, page, wanted)
             policies = await metrics.policies_of(db, found)
         shown = [metrics.shown(row, policies[row["archive_policy_name"]]) for row in found]
-        return Answer(shown, headers=next_link(call, page, found, lambda row: str(row["id"])))
+        return ApiResponse(shown, headers=next_link(call, page, found, lambda row: str(row["id"])))
 
     @staticmethod
     async def _page(
@@ -123,9 +123,9 @@ class Metrics:
             wanted = [*wanted, paging.behind(keys, marker)]
         order = [part for key in keys for part in key.order()]
         statement = sa.select(METRICS).where(*wanted).order_by(*order)
-        return await rows.rows(db, statement.limit(page.limit))
+        return await rows.fetch_all(db, statement.limit(page.limit))
 
-    async def create(self, call: Call) -> Answer:
+    async def create(self, call: ApiRequest) -> ApiResponse:
         """Keep a metric, alone or of a resource."""
         asking = creator.creator_of(call.identity)
         known = {"name": metrics.metric_name, "resource_id": id_by(asking), **metrics.DEFINITION}
@@ -140,7 +140,7 @@ class Metrics:
             await quota.check(db, call)
             if owner is not None:
                 same = (RESOURCES.c.id == owner, resources.CURRENT)
-                resource = await rows.first(db, sa.select(RESOURCES).where(*same))
+                resource = await rows.fetch_one(db, sa.select(RESOURCES).where(*same))
                 if resource is None:
                     raise resources.no_such_resource(owner)
                 call.allow("update resource", resources.facts(resource))
@@ -154,11 +154,11 @@ class Metrics:
                     raise
                 told = {"cause": "Named metric already exists", "detail": name}
                 raise MetricFault(400, told) from None
-        return Answer(
+        return ApiResponse(
             metrics.shown(row), headers=(("Location", call.url("v1", "metric", row["id"])),)
         )
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One, with its policy and its resource."""
         async with self._database.read() as db:
             row, owner = await self._one(db, call)
@@ -167,7 +167,7 @@ class Metrics:
         del shown["resource_id"]
         return shown | {"resource": None if owner is None else resources.shown(owner, {}, None)}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Forget one and its measures."""
         async with self._database.write() as db:
             row, _ = await self._one(db, call)
@@ -179,14 +179,14 @@ class Metrics:
         policies = await metrics.policies_of(db, found)
         return [metrics.shown(row, policies[row["archive_policy_name"]]) for row in found]
 
-    async def of_resource(self, call: Call) -> list[dict[str, Any]]:
+    async def of_resource(self, call: ApiRequest) -> list[dict[str, Any]]:
         """All metrics of a resource."""
         async with self._database.read() as db:
             _, resource = await resources.addressed(db, call)
             call.allow(None, resources.facts(resource))
             return await self._shown_of(db, resource)
 
-    async def add(self, call: Call) -> list[dict[str, Any]]:
+    async def add(self, call: ApiRequest) -> list[dict[str, Any]]:
         """Give a resource more metrics."""
         async with self._database.read() as db:
             _, resource = await resources.addressed(db, call)
@@ -199,7 +199,7 @@ class Metrics:
             await metrics.attach(self._service, db, resource, wanted)
             return await self._shown_of(db, resource)
 
-    async def measure(self, call: Call) -> None:
+    async def measure(self, call: ApiRequest) -> None:
         """Keep measures of a metric."""
         async with self._database.read() as db:
             row, _ = await self._one(db, call)
@@ -208,7 +208,7 @@ class Metrics:
         points = await reader.points(body_of(call))
         await measures.keep(self._service, {row["id"]: row}, policies, {row["id"]: points})
 
-    async def measured(self, call: Call) -> bytes:
+    async def measured(self, call: ApiRequest) -> bytes:
         """What a metric was, in steps."""
         async with self._database.read() as db:
             row, _ = await self._one(db, call)

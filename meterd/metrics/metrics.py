@@ -85,7 +85,9 @@ async def create(
     policies = [
         one.definition.get("archive_policy_name") or policy_for(rules, one.name) for one in wanted
     ]
-    known = {row["name"] for row in await rows.among(db, POLICIES, "name", sorted(set(policies)))}
+    known = {
+        row["name"] for row in await rows.filter_in(db, POLICIES, "name", sorted(set(policies)))
+    }
     held = await of_resources(db, [one.resource_id for one in wanted if one.resource_id])
     taken = {(owner, row["name"]) for owner, several in held.items() for row in several}
     made = []
@@ -123,7 +125,7 @@ async def attach(
         if isinstance(one, dict):
             continue
         same = [METRICS.c[column] == value for column, value in made_by.items()]
-        row = await rows.first(db, sa.select(METRICS).where(METRICS.c.id == one, *same))
+        row = await rows.fetch_one(db, sa.select(METRICS).where(METRICS.c.id == one, *same))
         if row is None:
             raise no_such_metric(one, 400)
         if (row["resource_id"], row["name"]) == (resource["id"], name):
@@ -145,7 +147,7 @@ async def in_pieces(db: Connection, column: str, values: Sequence[str]) -> list[
     """Metrics with one of many values in a column."""
     found: list[Row] = []
     for at in range(0, len(values), AT_ONCE):
-        found += await rows.among(db, METRICS, column, values[at : at + AT_ONCE], "name", "id")
+        found += await rows.filter_in(db, METRICS, column, values[at : at + AT_ONCE], "name", "id")
     return found
 
 
@@ -154,7 +156,7 @@ async def policies_of(db: Connection, metrics: Iterable[Row]) -> dict[str, Row]:
     names = sorted({row["archive_policy_name"] for row in metrics})
     found: list[Row] = []
     for at in range(0, len(names), AT_ONCE):
-        found += await rows.among(db, POLICIES, "name", names[at : at + AT_ONCE])
+        found += await rows.filter_in(db, POLICIES, "name", names[at : at + AT_ONCE])
     return {row["name"]: row for row in found}
 
 
@@ -194,7 +196,9 @@ async def sweep(service: Service) -> int:
         after = metric_ids[-1]
         async with service.database.read() as db:
             known = {row["id"] for row in await in_pieces(db, "id", metric_ids)}
-            known |= {row["id"] for row in await rows.among(db, tables.series, "id", metric_ids)}
+            known |= {
+                row["id"] for row in await rows.filter_in(db, tables.series, "id", metric_ids)
+            }
         lost = [one for one in metric_ids if one not in known]
         if lost:
             await service.measures.forget(lost)

@@ -9,7 +9,7 @@ import re
 from typing import Any
 
 from meterd.metrics.fault import InputFault, MetricFault, wrong_value
-from meterd.metrics.validators import Path, span, whole
+from meterd.metrics.validators import Path, integer, span
 
 DEPTH_MAX = 20
 NODES_MAX = 100
@@ -144,7 +144,8 @@ class Reader:
             raise wrong
         try:
             read = [
-                (span if name == "resample" else whole(1, WINDOW_MAX))(one, ()) for one in arguments
+                (span if name == "resample" else integer(1, WINDOW_MAX))(one, ())
+                for one in arguments
             ]
         except InputFault:
             raise wrong from None

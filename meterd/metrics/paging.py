@@ -8,7 +8,7 @@ from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.sql.rows import Row
 from meterd.metrics.fault import MetricFault
 
@@ -65,7 +65,7 @@ def invalid(reason: str) -> MetricFault:
     return MetricFault(400, f"Invalid pagination: `{reason}'")
 
 
-def page_of(call: Call, *default: str) -> Page:
+def page_of(call: ApiRequest, *default: str) -> Page:
     """The page of a request; `default` is how to sort. Raises 400."""
     raw = call.query.get("limit")
     limit = LIMIT_MAX
@@ -109,7 +109,10 @@ def behind(keys: Sequence[Key], marker: Sequence[Any]) -> Column:
 
 
 def next_link(
-    call: Call, page: Page, shown: Sequence[Row], marker_of: Callable[[Mapping[str, Any]], str]
+    call: ApiRequest,
+    page: Page,
+    shown: Sequence[Row],
+    marker_of: Callable[[Mapping[str, Any]], str],
 ) -> tuple[tuple[str, str], ...]:
     """The Link header when there may be more."""
     if len(shown) < page.limit:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.sql import rows
 from core.sql.database import Connection
 from meterd import tables
@@ -12,7 +12,7 @@ ROWS_MAX = 20_000
 UNLIMITED = frozenset({"admin", "service"})  # who measures the whole cloud
 
 
-async def check(db: Connection, call: Call) -> None:
+async def check(db: Connection, call: ApiRequest) -> None:
     """Raises 413 when the caller's project has as much as it may; one request more than that is let through."""
     identity = call.identity
     if UNLIMITED & set(identity.roles):

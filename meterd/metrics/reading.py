@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.sql.rows import Row
 from meterd.metrics import archive_policy, arguments
 from meterd.metrics.fault import MetricFault, wrong_argument
@@ -18,7 +18,7 @@ FILLS = ("null", "dropna", "ffill", "bfill", "full_ffill", "full_bfill")
 METHOD_MISSING = "Aggregation method does not exist for this metric"
 
 
-class Asked(NamedTuple):
+class MeasuresQuery(NamedTuple):
     """Which part of time a request is about, in which steps, and what becomes of holes."""
 
     start: int | None
@@ -43,7 +43,7 @@ class Referred(NamedTuple):
         return str(self.metric["id"] if self.resource is None else self.metric["name"])
 
 
-def asked(service: Service, call: Call) -> Asked:
+def asked(service: Service, call: ApiRequest) -> MeasuresQuery:
     """The common fields of a query string. Raises 400."""
     now_ns = service.now_us() * 1000
     overlap = call.query.get("needed_overlap")
@@ -51,7 +51,7 @@ def asked(service: Service, call: Call) -> Asked:
         percent = None if overlap is None else float(overlap)
     except ValueError:
         raise wrong_argument("needed_overlap", "Must be a number") from None
-    return Asked(
+    return MeasuresQuery(
         arguments.instant(call, "start", now_ns),
         arguments.instant(call, "stop", now_ns),
         arguments.granularity(call),
@@ -97,7 +97,7 @@ def metric_of(metric: Row, policy: Row, method: str, granularity: int | None) ->
     return {"id": metric["id"], "method": method, "spans": steps}
 
 
-async def of_metric(service: Service, call: Call, metric: Row, policy: Row) -> bytes:
+async def of_metric(service: Service, call: ApiRequest, metric: Row, policy: Row) -> bytes:
     """Measures of one metric, as JSON."""
     resample = arguments.resampling(call)
     about = asked(service, call)
@@ -119,7 +119,7 @@ def apart(reason: str, keys: Sequence[Any]) -> MetricFault:
     return MetricFault(400, {"cause": cause, "reason": reason, "detail": list(keys)})
 
 
-def job_of(referred: Sequence[Referred], operations: Any, about: Asked) -> dict[str, Any]:
+def job_of(referred: Sequence[Referred], operations: Any, about: MeasuresQuery) -> dict[str, Any]:
     """Operations on several metrics, in one granularity or in all that they have in common. Raises 400 and 404."""
     steps = [spans(one.policy, None) for one in referred]
     if about.granularity is None:

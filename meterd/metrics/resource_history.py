@@ -9,12 +9,12 @@ import sqlalchemy as sa
 
 from core.sql.rows import Row
 from meterd import tables
-from meterd.metrics.reading import Asked
+from meterd.metrics.reading import MeasuresQuery
 
 RESOURCES = tables.resource
 
 
-class Stint(NamedTuple):
+class GroupInterval(NamedTuple):
     """A resource between two instants in ns; without one, as long as it has measures."""
 
     resource_id: str
@@ -22,7 +22,7 @@ class Stint(NamedTuple):
     stop: int | None
 
 
-def condition(about: Asked) -> sa.ColumnElement[bool]:
+def condition(about: MeasuresQuery) -> sa.ColumnElement[bool]:
     """What resources were at some time of a request; all that they ever were if it names no time."""
     if about.start is None or about.stop is None:
         return sa.true()
@@ -32,14 +32,14 @@ def condition(about: Asked) -> sa.ColumnElement[bool]:
 
 
 def grouped(
-    found: Sequence[Row], shown: Sequence[Row], names: Sequence[str], about: Asked
-) -> list[tuple[dict[str, Any], list[Stint]]]:
+    found: Sequence[Row], shown: Sequence[Row], names: Sequence[str], about: MeasuresQuery
+) -> list[tuple[dict[str, Any], list[GroupInterval]]]:
     """Stints of resources by the values that they had in some attributes.
 
     The first of each goes back to the beginning: measures may be older than what is known of their resource.
     """
     order = sorted(range(len(found)), key=lambda at: (found[at]["id"], found[at]["revision"]))
-    groups: dict[str, tuple[dict[str, Any], list[Stint]]] = {}
+    groups: dict[str, tuple[dict[str, Any], list[GroupInterval]]] = {}
     last = ""
     for at in order:
         row = found[at]
@@ -54,5 +54,5 @@ def grouped(
         if several and several[-1].resource_id == row["id"] and several[-1].stop == start:
             several[-1] = several[-1]._replace(stop=stop)
         else:
-            several.append(Stint(row["id"], start, stop))
+            several.append(GroupInterval(row["id"], start, stop))
     return [groups[key] for key in sorted(groups)]

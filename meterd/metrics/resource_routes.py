@@ -8,7 +8,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
 from core.auth.service_token import SERVICE
 from core.sql.database import Connection
@@ -44,7 +44,7 @@ def headers_of(row: Row) -> conditions.Headers:
     return conditions.headers(tag_of(row), row["revision_start_us"])
 
 
-def filter_of(call: Call) -> Any:
+def filter_of(call: ApiRequest) -> Any:
     """What a request searches for: a body, else the query string's line; None when it says nothing. Raises 400 and 415."""
     if call.raw:
         return body_of(call)
@@ -52,7 +52,7 @@ def filter_of(call: Call) -> Any:
     return filter_parser.tree_of(line) if line else None
 
 
-def allow_project(call: Call, project_id: str | None, kind: Row) -> None:
+def allow_project(call: ApiRequest, project_id: str | None, kind: Row) -> None:
     """Raises 403 if the caller may not make a resource of a project; one of none is as his own."""
     owner = project_id or call.identity.project_id or None
     call.allow("create resource", {"project_id": owner, "resource_type": kind["name"]})
@@ -83,13 +83,15 @@ class Resources:
     def _now_ns(self) -> int:
         return self._service.now_us() * 1000
 
-    async def _one(self, db: Connection, call: Call) -> tuple[Row, Row]:
+    async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """The type and the resource of the address, if the caller may."""
         kind, found = await resources.addressed(db, call)
         call.allow(None, resources.facts(found))
         return kind, found
 
-    async def _listed(self, call: Call, tree: Any, *, history_of: str | None = None) -> Answer:
+    async def _listed(
+        self, call: ApiRequest, tree: Any, *, history_of: str | None = None
+    ) -> ApiResponse:
         """One page of what the caller may see of a type, or of one resource's history."""
         history = history_of is not None or flag(call, "history")
         details, page = flag(call, "details"), page_of(call, *resources.SORTS)
@@ -107,23 +109,23 @@ class Resources:
             found = await resources.listed(db, field_of, wanted, page, history=history)
             shown = await resources.all_shown(db, kind, found, details=details, only=only)
         link = next_link(call, page, found, lambda row: resources.marker_of(row, history=history))
-        return Answer(shown, headers=link)
+        return ApiResponse(shown, headers=link)
 
-    async def index(self, call: Call) -> Answer:
+    async def index(self, call: ApiRequest) -> ApiResponse:
         """Resources of a type."""
         return await self._listed(call, None)
 
-    async def search(self, call: Call) -> Answer:
+    async def search(self, call: ApiRequest) -> ApiResponse:
         """Those that fit a query."""
         return await self._listed(call, filter_of(call))
 
-    async def history(self, call: Call) -> Answer:
+    async def history(self, call: ApiRequest) -> ApiResponse:
         """What one resource was, while the caller could see it."""
         async with self._database.read() as db:
             _, row = await self._one(db, call)
         return await self._listed(call, None, history_of=row["id"])
 
-    async def create(self, call: Call) -> Answer:
+    async def create(self, call: ApiRequest) -> ApiResponse:
         """Keep a resource."""
         async with self._database.read() as db:
             kind = await type_named(db, call.variables["type"])
@@ -136,17 +138,17 @@ class Resources:
             row = await resources.create(self._service, db, kind, made_by(call.identity), given)
             (shown,) = await resources.all_shown(db, kind, [row])
         where = ("Location", call.url("v1", "resource", kind["name"], row["id"]))
-        return Answer(shown, headers=(where, *headers_of(row)))
+        return ApiResponse(shown, headers=(where, *headers_of(row)))
 
-    async def show(self, call: Call) -> Answer:
+    async def show(self, call: ApiRequest) -> ApiResponse:
         """One, with its metrics."""
         async with self._database.read() as db:
             kind, row = await self._one(db, call)
             conditions.check(call.request, tag_of(row), row["revision_start_us"])
             (shown,) = await resources.all_shown(db, kind, [row])
-        return Answer(shown, headers=headers_of(row))
+        return ApiResponse(shown, headers=headers_of(row))
 
-    async def update(self, call: Call) -> Answer:
+    async def update(self, call: ApiRequest) -> ApiResponse:
         """Change one; what it was stays in its history."""
         async with self._database.read() as db:
             kind, _ = await self._one(db, call)
@@ -162,9 +164,9 @@ class Resources:
                 allow_project(call, given["project_id"], kind)
             row = await resources.change(self._service, db, row, given)
             (shown,) = await resources.all_shown(db, kind, [row])
-        return Answer(shown, headers=headers_of(row))
+        return ApiResponse(shown, headers=headers_of(row))
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Forget one with its history and its metrics."""
         async with self._database.write() as db:
             _, row = await self._one(db, call)
@@ -172,7 +174,7 @@ class Resources:
             removed = await resources.delete(db, [row["id"]])
         await metrics.forget(self._service, removed)
 
-    async def delete_some(self, call: Call) -> dict[str, int]:
+    async def delete_some(self, call: ApiRequest) -> dict[str, int]:
         """Forget all that fit a query, some in each transaction. One that says nothing is refused."""
         tree = filter_of(call)
         if not tree:

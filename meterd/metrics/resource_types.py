@@ -6,7 +6,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
@@ -62,7 +62,7 @@ def shown(row: Row) -> dict[str, Any]:
 
 async def type_named(db: Connection, name: str, status: int = 404) -> Row:
     """The row of a type. Raises 404 or another status."""
-    row = await rows.first(db, sa.select(TYPES).where(TYPES.c.name == name))
+    row = await rows.fetch_one(db, sa.select(TYPES).where(TYPES.c.name == name))
     if row is None:
         raise MetricFault(status, f"Resource type {name} does not exist")
     return row
@@ -129,19 +129,19 @@ class ResourceTypes:
 
     async def _all(self) -> list[Row]:
         async with self._database.read() as db:
-            return await rows.rows(db, sa.select(TYPES).order_by(TYPES.c.name))
+            return await rows.fetch_all(db, sa.select(TYPES).order_by(TYPES.c.name))
 
-    async def index(self, call: Call) -> list[dict[str, Any]]:
+    async def index(self, call: ApiRequest) -> list[dict[str, Any]]:
         """All types."""
         call.allow()
         return [shown(row) for row in await self._all()]
 
-    async def addresses(self, call: Call) -> dict[str, str]:
+    async def addresses(self, call: ApiRequest) -> dict[str, str]:
         """Where the resources of each type are."""
         call.allow()
         return {row["name"]: call.url("v1", "resource", row["name"]) for row in await self._all()}
 
-    async def create(self, call: Call) -> Answer:
+    async def create(self, call: ApiRequest) -> ApiResponse:
         """Keep a type."""
         call.allow()
         row = {"attributes": {}, **GIVEN(body_of(call), ())}
@@ -152,15 +152,15 @@ class ResourceTypes:
                 raise MetricFault(409, f"Resource type {row['name']} already exists")
             await rows.insert(db, TYPES, row)
         where = (("Location", call.url("v1", "resource_type", row["name"])),)
-        return Answer(shown(row), headers=where)
+        return ApiResponse(shown(row), headers=where)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         call.allow()
         async with self._database.read() as db:
             return shown(await type_named(db, call.variables["name"]))
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Add, change or remove attributes.
 
         Most resources are filled before the type changes, when nobody sees it; whoever is stopped in between may begin again.
@@ -207,7 +207,7 @@ class ResourceTypes:
             statement = statement.where(key > sa.tuple_(*after)).limit(ROWS_AT_ONCE)
         else:
             statement = statement.where(RESOURCES.c.revision_start_us >= since_us)
-        found = await rows.rows(db, statement)
+        found = await rows.fetch_all(db, statement)
         for row in found:
             values = filled(row, fills, kind["attributes"])
             if values != row["attributes"]:
@@ -215,7 +215,7 @@ class ResourceTypes:
                 await rows.update_where(db, RESOURCES, {"attributes": values}, *one)
         return (found[-1]["id"], found[-1]["revision"]) if len(found) == ROWS_AT_ONCE else None
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Forget a type that no resource has."""
         call.allow()
         name = call.variables["name"]

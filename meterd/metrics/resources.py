@@ -7,7 +7,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -88,7 +88,7 @@ def of_type(kind: Row) -> sa.ColumnElement[bool]:
 async def current(db: Connection, kind: Row, resource_id: str) -> Row | None:
     """A resource as it is now."""
     same = (RESOURCES.c.id == resource_id, CURRENT, of_type(kind))
-    return await rows.first(db, sa.select(RESOURCES).where(*same))
+    return await rows.fetch_one(db, sa.select(RESOURCES).where(*same))
 
 
 async def by_ids(db: Connection, resource_ids: Sequence[str]) -> list[Row]:
@@ -96,7 +96,7 @@ async def by_ids(db: Connection, resource_ids: Sequence[str]) -> list[Row]:
     found: list[Row] = []
     for at in range(0, len(resource_ids), metrics.AT_ONCE):
         some = RESOURCES.c.id.in_(resource_ids[at : at + metrics.AT_ONCE])
-        found += await rows.rows(db, sa.select(RESOURCES).where(CURRENT, some))
+        found += await rows.fetch_all(db, sa.select(RESOURCES).where(CURRENT, some))
     return found
 
 
@@ -105,7 +105,7 @@ def no_such_resource(name: str) -> MetricFault:
     return MetricFault(404, f"Resource {name} does not exist")
 
 
-async def addressed(db: Connection, call: Call) -> tuple[Row, Row]:
+async def addressed(db: Connection, call: ApiRequest) -> tuple[Row, Row]:
     """The type and the resource that an address names. Raises 404; whether the caller may is not asked here."""
     kind = await type_named(db, call.variables["type"])
     name = call.variables["id"]
@@ -162,7 +162,7 @@ async def listed(
             raise paging.invalid(f"Invalid marker: `{page.marker[:80]}'")
         wanted.append(paging.behind(keys, marker))
     order = [part for key in keys for part in key.order()]
-    return await rows.rows(
+    return await rows.fetch_all(
         db, sa.select(RESOURCES).where(*wanted).order_by(*order).limit(page.limit)
     )
 
@@ -197,7 +197,7 @@ async def all_shown(
     held = await metrics.of_resources(db, (row["id"] for row in found))
     specs = {kind["name"]: kind["attributes"]}
     if details:
-        types = await rows.among(db, TYPES, "name", {row["type"] for row in found})
+        types = await rows.filter_in(db, TYPES, "name", {row["type"] for row in found})
         specs = {row["name"]: row["attributes"] for row in types}
     return [
         shown(

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.sql.database import Connection
 from core.sql.rows import Row
 from meterd import tables
@@ -18,7 +18,7 @@ from meterd.metrics.creator import creator_of, visible
 from meterd.metrics.fault import MetricFault
 from meterd.metrics.operations import Reference
 from meterd.metrics.paging import Page
-from meterd.metrics.reading import Asked, Referred
+from meterd.metrics.reading import MeasuresQuery, Referred
 from meterd.metrics.resource_types import type_named
 from meterd.metrics.search import FieldOf, Search
 from meterd.service import Service
@@ -42,7 +42,7 @@ class Named(NamedTuple):
         return self.policies[metric["archive_policy_name"]]
 
 
-async def by_ids(service: Service, call: Call, names: Sequence[str]) -> Named:
+async def by_ids(service: Service, call: ApiRequest, names: Sequence[str]) -> Named:
     """Those that are there. Raises 403 unless the caller may see them all."""
     async with service.database.read() as db:
         found = await metrics.in_pieces(db, "id", list(dict.fromkeys(names)))
@@ -56,12 +56,12 @@ async def by_ids(service: Service, call: Call, names: Sequence[str]) -> Named:
 
 async def searched(
     service: Service,
-    call: Call,
+    call: ApiRequest,
     type_name: str,
     tree: object,
     groups: Sequence[str],
     *,
-    during: Asked | None = None,
+    during: MeasuresQuery | None = None,
 ) -> tuple[Row, list[Row]]:
     """A type and the resources of it that fit a query, in the order of their groups; with `during`, all that they were then. Raises 400."""
     async with service.searches.read(service.database) as db:

@@ -12,7 +12,7 @@ from uuid import UUID
 
 import msgspec
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import Fault
 from meterd.metrics.fault import InputFault, MetricFault, wrong_value
 from meterd.metrics.times import span_ns
@@ -24,7 +24,7 @@ JSON_TYPE = "application/json"
 DEPTH_MAX = 40
 
 
-def body_of(call: Call, kind: str = JSON_TYPE) -> Any:
+def body_of(call: ApiRequest, kind: str = JSON_TYPE) -> Any:
     """A request's JSON. Raises 415 for another type, 400 for what is none."""
     given = (call.request.header("content-type") or "").partition(";")[0].strip().lower()
     if given != kind:
@@ -134,7 +134,7 @@ def real(value: Any, path: Path = ()) -> float | int:
     return found
 
 
-def whole(least: int, most: int = (1 << 31) - 1) -> Check:
+def integer(least: int, most: int = (1 << 31) - 1) -> Check:
     """A whole number, or the text of one."""
 
     def check(value: Any, path: Path = ()) -> int:

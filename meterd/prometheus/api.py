@@ -12,7 +12,7 @@ from urllib.parse import parse_qsl
 
 import msgspec
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, forbidden
 from core.api.route import PUBLIC, Route
 from core.cooperative_yield import give_way, in_turns
@@ -23,7 +23,7 @@ from meterd.prometheus import arguments, remote_write, series
 from meterd.prometheus.fault import QueryFault
 from meterd.prometheus.remote_write import Sent
 from meterd.prometheus.scrape import SERIES_MAX, Scrape
-from meterd.prometheus.series import NAME, Found, Labels, Matcher
+from meterd.prometheus.series import NAME, Labels, Matcher, Series
 from meterd.promql.errors import BAD_DATA, EXECUTION, QueryRefused
 from meterd.service import Service
 
@@ -38,14 +38,14 @@ SERIES_AT_ONCE = 1000  # between two turns of others
 MS_NS = 1_000_000
 
 Given = dict[str, str]
-Handler = Callable[[Call], Awaitable[Any]]
+Handler = Callable[[ApiRequest], Awaitable[Any]]
 
 
 def told(handler: Handler) -> Handler:
     """Answers as Prometheus gives them; a refusal gets the kind of its error."""
 
     @wraps(handler)
-    async def answer(call: Call) -> Any:
+    async def answer(call: ApiRequest) -> Any:
         try:
             data = await handler(call)
         except Fault:
@@ -58,7 +58,7 @@ def told(handler: Handler) -> Handler:
         except Refused as error:  # from the daemon, which names the kind alike
             kind = error.code if error.code in {BAD_DATA, EXECUTION} else BAD_DATA
             raise QueryFault(kind, error.message) from None
-        return data if isinstance(data, Answer) else {"status": "success", "data": data}
+        return data if isinstance(data, ApiResponse) else {"status": "success", "data": data}
 
     return answer
 
@@ -69,7 +69,7 @@ class Prometheus:
     def __init__(self, service: Service) -> None:
         self._service = service
         self._database = service.database
-        self._known: OrderedDict[tuple[str, str], series.Known] = OrderedDict()
+        self._known: OrderedDict[tuple[str, str], series.CachedSeries] = OrderedDict()
 
     def routes(self) -> list[Route]:
         """What is served."""
@@ -108,34 +108,34 @@ class Prometheus:
         ready = [Route("GET", f"/-/{name}", PUBLIC, self.ready) for name in ("healthy", "ready")]
         return [*found, write, node, *ready]
 
-    async def ready(self, call: Call) -> Answer:
+    async def ready(self, call: ApiRequest) -> ApiResponse:
         """For who looks whether anybody is there."""
         del call
-        return Answer(
+        return ApiResponse(
             b"Prometheus Server is Ready.\n",
             headers=(("Content-Type", "text/plain; charset=utf-8"),),
         )
 
-    def _sight(self, call: Call) -> series.Sight:
+    def _sight(self, call: ApiRequest) -> series.TenantScope:
         """Whose series a caller sees."""
         call.allow()
-        return series.Sight(
+        return series.TenantScope(
             call.identity.project_id, of_all=call.may("telemetry:query:all_projects")
         )
 
-    async def query(self, call: Call) -> Any:
+    async def query(self, call: ApiRequest) -> Any:
         """An expression at one moment."""
         given = _given(call)
         return await self._answered(
             call, given, arguments.moment(given, self._service.now_us() // 1000)
         )
 
-    async def query_range(self, call: Call) -> Any:
+    async def query_range(self, call: ApiRequest) -> Any:
         """An expression at each step of a time."""
         given = _given(call)
         return await self._answered(call, given, arguments.span(given))
 
-    async def _answered(self, call: Call, given: Given, span: arguments.Span) -> Any:
+    async def _answered(self, call: ApiRequest, given: Given, span: arguments.Span) -> Any:
         sight, measures = self._sight(call), self._service.measures
         timeout_s = (
             min(QUERY_S, arguments.duration_ms("timeout", given["timeout"]) / 1000)
@@ -165,7 +165,7 @@ class Prometheus:
             for meter in part.meters
         }
 
-    async def _selected(self, call: Call, given: Sequence[tuple[str, str]]) -> list[Found]:
+    async def _selected(self, call: ApiRequest, given: Sequence[tuple[str, str]]) -> list[Series]:
         """Series that any `match[]` names, all of them without one; with `start` or `end`, those that have a sample then."""
         sight, times = self._sight(call), arguments.times(dict(given))
         wanted = [value for name, value in given if name == "match[]"]
@@ -180,7 +180,7 @@ class Prometheus:
                     'invalid parameter "match[]": it is no selector of series', BAD_DATA
                 )
             several.append(_matchers(selectors[0]))
-        found: dict[str, Found] = {}
+        found: dict[str, Series] = {}
         async with asyncio.timeout(QUERY_S):
             for matchers in several:
                 some = await series.matching(self._database, sight, matchers)
@@ -191,7 +191,7 @@ class Prometheus:
             there = await self._service.measures.calculate("prometheus.present", request)
         return [found[metric_id] for metric_id in there]
 
-    async def list_series(self, call: Call) -> list[Mapping[str, str]]:
+    async def list_series(self, call: ApiRequest) -> list[Mapping[str, str]]:
         """Labels of series."""
         fields = _fields(call)
         if not any(name == "match[]" for name, _ in fields):
@@ -199,13 +199,13 @@ class Prometheus:
             raise QueryRefused("no match[] parameter provided", BAD_DATA)
         return [one.labels for one in await self._selected(call, fields)]
 
-    async def labels(self, call: Call) -> list[str]:
+    async def labels(self, call: ApiRequest) -> list[str]:
         """Names of labels."""
         return sorted(
             {name for one in await self._selected(call, _fields(call)) for name in one.labels}
         )
 
-    async def values(self, call: Call) -> list[str]:
+    async def values(self, call: ApiRequest) -> list[str]:
         """What a label is."""
         name = call.variables["name"]
         if not series.LABEL.fullmatch(name):
@@ -214,7 +214,7 @@ class Prometheus:
         found = await self._selected(call, _fields(call))
         return sorted({one.labels[name] for one in found if name in one.labels})
 
-    async def metadata(self, call: Call) -> dict[str, list[dict[str, str]]]:
+    async def metadata(self, call: ApiRequest) -> dict[str, list[dict[str, str]]]:
         """Names of metrics with their units; of what programs send nothing more is known."""
         found = await self._selected(call, [])
         wanted = call.query.get("metric")
@@ -224,13 +224,13 @@ class Prometheus:
             if wanted in {None, "", one.labels[NAME]}
         }
 
-    async def runtime(self, call: Call) -> dict[str, str]:
+    async def runtime(self, call: ApiRequest) -> dict[str, str]:
         """By which clients see, without credentials, that somebody is here: the time, and nothing of the process."""
         del call
         now = datetime.fromtimestamp(self._service.now_us() / 1e6, UTC)
         return {"serverTime": now.isoformat().replace("+00:00", "Z")}
 
-    async def build(self, call: Call) -> dict[str, str]:
+    async def build(self, call: ApiRequest) -> dict[str, str]:
         """Whose language is spoken."""
         call.allow()
         return {
@@ -242,7 +242,7 @@ class Prometheus:
             "goVersion": "",
         }
 
-    async def write(self, call: Call) -> None:
+    async def write(self, call: ApiRequest) -> None:
         """Keep what a Prometheus sends. It never sends again what was refused, so what is wrong stops nothing beside it."""
         call.allow()
         header = call.request.header
@@ -277,7 +277,7 @@ class Prometheus:
         if wrong:
             raise QueryRefused(f"{len(wrong)} series are not kept as sent: {wrong[0]}", BAD_DATA)
 
-    async def take(self, call: Call) -> None:
+    async def take(self, call: ApiRequest) -> None:
         """Keep what the processes of a node tell of themselves, for administrators."""
         call.allow()
         if not call.identity.speaks_for(call.variables["node"]):
@@ -342,7 +342,7 @@ def _matchers(selector: Sequence[Sequence[str]]) -> list[Matcher]:
     return [(label, operator, value) for label, operator, value in selector]
 
 
-def _fields(call: Call) -> list[tuple[str, str]]:
+def _fields(call: ApiRequest) -> list[tuple[str, str]]:
     """Parameters of the address, and of a form."""
     fields = list(call.query.fields)
     kind = (call.request.header("content-type") or "").partition(";")[0].strip().lower()
@@ -356,5 +356,5 @@ def _fields(call: Call) -> list[tuple[str, str]]:
     return fields
 
 
-def _given(call: Call) -> Given:
+def _given(call: ApiRequest) -> Given:
     return dict(_fields(call))

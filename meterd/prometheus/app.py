@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from core.api.app import App, Authenticate, Dialect
+from core.api.app import ApiConventions, App, Authenticate
 from core.api.route import Route, RouteTable
 from meterd.prometheus.api import Prometheus
 from meterd.prometheus.fault import refusal
@@ -35,5 +35,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.series_policy,
         authenticate=authenticate,
         address=address,
-        dialect=Dialect(refusal, cross_origin=True),
+        dialect=ApiConventions(refusal, cross_origin=True),
     )

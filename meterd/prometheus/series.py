@@ -44,7 +44,7 @@ LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]{0,254}")
 Labels = dict[str, str]
 
 
-class Found(NamedTuple):
+class Series(NamedTuple):
     """A series: the metric whose points it has, and its labels."""
 
     metric_id: str
@@ -71,7 +71,7 @@ def digest_of(labels: Mapping[str, str]) -> str:
     return hashlib.sha256(msgspec.json.encode(sorted(labels.items()))).hexdigest()
 
 
-class Known(NamedTuple):
+class CachedSeries(NamedTuple):
     """The metric of a series, and until when nobody need look whether it is still there."""
 
     metric_id: str
@@ -80,7 +80,7 @@ class Known(NamedTuple):
 
 async def ids_of(
     service: Service, project_id: str, several: Mapping[str, Labels]
-) -> dict[str, Known]:
+) -> dict[str, CachedSeries]:
     """The metrics of series, by their digests. New ones are made, as far as a project has room for them: the others are left out."""
     now_us = service.now_us()
     async with service.database.read() as db:
@@ -97,7 +97,7 @@ async def ids_of(
 
 async def _written_down(
     service: Service, project_id: str, several: Mapping[str, Labels]
-) -> dict[str, Known]:
+) -> dict[str, CachedSeries]:
     """Say of some series that they are sent now, in one transaction."""
     now_us = service.now_us()
     async with service.database.write() as db:
@@ -109,7 +109,7 @@ async def _written_down(
             await rows.update_where(db, SERIES, {"seen_us": now_us}, SERIES.c.id.in_(names))
     names_of = {digest: one.metric_id for digest, one in there.items()}
     names_of |= {row["digest"]: row["id"] for row in made}
-    return {digest: Known(name, now_us + SEEN_US) for digest, name in names_of.items()}
+    return {digest: CachedSeries(name, now_us + SEEN_US) for digest, name in names_of.items()}
 
 
 async def forget(service: Service) -> int:
@@ -139,16 +139,18 @@ def _row(service: Service, project_id: str, digest: str, labels: Labels) -> Row:
     }
 
 
-async def _known(db: Connection, project_id: str, digests: Sequence[str]) -> dict[str, Known]:
-    found: dict[str, Known] = {}
+async def _known(
+    db: Connection, project_id: str, digests: Sequence[str]
+) -> dict[str, CachedSeries]:
+    found: dict[str, CachedSeries] = {}
     for at in range(0, len(digests), AT_ONCE):
         some = SERIES.c.digest.in_(digests[at : at + AT_ONCE])
         statement = sa.select(SERIES.c.digest, SERIES.c.id, SERIES.c.seen_us).where(
             SERIES.c.project_id == project_id, some
         )
         found |= {
-            row["digest"]: Known(row["id"], row["seen_us"] + SEEN_US)
-            for row in await rows.rows(db, statement)
+            row["digest"]: CachedSeries(row["id"], row["seen_us"] + SEEN_US)
+            for row in await rows.fetch_all(db, statement)
         }
     return found
 
@@ -162,7 +164,7 @@ class Source(NamedTuple):
     ids: sa.Select[Any]
     rows: sa.Select[Any]
     key: sa.ColumnElement[str]
-    read: Callable[[Row], Found]
+    read: Callable[[Row], Series]
     projects: Collection[str]  # whose they may be, unless the caller sees all
 
 
@@ -181,7 +183,7 @@ def _test(label: str, operator: str, value: str) -> Callable[[Mapping[str, str]]
     return lambda labels: (pattern.match(labels.get(label, "")) is not None) is wanted
 
 
-class Sight(NamedTuple):
+class TenantScope(NamedTuple):
     """Whose series a caller sees: what programs have sent to the own project, and the cloud's metrics of it, or of all projects.
 
     Nobody sees what programs send to others. It has the same labels everywhere (`up{job="prometheus"}`), so a stranger's would stand
@@ -192,7 +194,9 @@ class Sight(NamedTuple):
     of_all: bool
 
 
-async def matching(database: Database, sight: Sight, matchers: Sequence[Matcher]) -> list[Found]:
+async def matching(
+    database: Database, sight: TenantScope, matchers: Sequence[Matcher]
+) -> list[Series]:
     """Series that a caller sees and that fit; others have their turn in between. Raises QueryRefused for too many."""
     name = next(
         (value for label, operator, value in matchers if (label, operator) == (NAME, "=")), None
@@ -203,15 +207,15 @@ async def matching(database: Database, sight: Sight, matchers: Sequence[Matcher]
         if label in ABOUT and operator == "=" and value and value.isprintable()
     }
     fits = condition_of(matchers)
-    found: list[Found] = []
+    found: list[Series] = []
     known = set[int]()  # hashes: so many labels would keep the collector of garbage busy
     for source in (_sent(sight, name, named), _own(sight, name, named)):
         async with database.read() as db:
-            ids = [row["id"] for row in await rows.rows(db, source.ids.order_by(source.key))]
+            ids = [row["id"] for row in await rows.fetch_all(db, source.ids.order_by(source.key))]
         for at in range(0, len(ids), AT_ONCE):
             some = source.rows.where(source.key.in_(ids[at : at + AT_ONCE]))
             async with database.read() as db:
-                held = await rows.rows(db, some.order_by(source.key))
+                held = await rows.fetch_all(db, some.order_by(source.key))
             async for row in in_turns(held, max(1, 2 * AT_ONCE // (1 + len(matchers)))):
                 if row["project_id"] not in source.projects and not sight.of_all:
                     continue  # it has changed hands meanwhile
@@ -229,7 +233,7 @@ async def matching(database: Database, sight: Sight, matchers: Sequence[Matcher]
     return found
 
 
-def _sent(sight: Sight, name: str | None, named: Labels) -> Source:
+def _sent(sight: TenantScope, name: str | None, named: Labels) -> Source:
     seen = {sight.project_id} | ({SERVICE.project_id} if sight.of_all else set())
     ids = sa.select(SERIES.c.id).where(SERIES.c.project_id.in_(seen))
     if name is not None:
@@ -237,10 +241,10 @@ def _sent(sight: Sight, name: str | None, named: Labels) -> Source:
     ids = ids.where(*(SERIES.c.labels[one].as_string() == value for one, value in named.items()))
     columns = SERIES.c.id, SERIES.c.id.label("row_id"), SERIES.c.project_id, SERIES.c.labels
     every = sa.select(*columns)
-    return Source(ids, every, SERIES.c.id, lambda row: Found(row["id"], row["labels"]), seen)
+    return Source(ids, every, SERIES.c.id, lambda row: Series(row["id"], row["labels"]), seen)
 
 
-def _own(sight: Sight, name: str | None, named: Labels) -> Source:
+def _own(sight: TenantScope, name: str | None, named: Labels) -> Source:
     now = (RESOURCES.c.id == METRICS.c.resource_id) & RESOURCES.c.revision_end_us.is_(None)
     columns: list[sa.ColumnElement[Any]] = [METRICS.c.id, METRICS.c.name, METRICS.c.unit]
     columns.append(RESOURCES.c.id.label("row_id"))
@@ -270,8 +274,8 @@ def name_of(meter: str) -> str:
     return OWN + STRANGE.sub("_", meter)
 
 
-def _measured(row: Row) -> Found:
-    return Found(row["id"], _labels(row))
+def _measured(row: Row) -> Series:
+    return Series(row["id"], _labels(row))
 
 
 def _labels(row: Row) -> Labels:

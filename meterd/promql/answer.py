@@ -18,7 +18,7 @@ from meterd.points import END_NS, START_NS, Points
 from meterd.promql import query as queries
 from meterd.promql.errors import QueryRefused
 from meterd.promql.evaluate import Evaluation, Query
-from meterd.promql.query import Matcher, Need, Selector
+from meterd.promql.query import Matcher, Selector, SelectorRange
 from meterd.promql.range_functions import Samples
 from meterd.promql.text import number_text
 from meterd.promql.vector import Floats, Labels, Row, Times
@@ -30,7 +30,7 @@ SAMPLES_MAX = 10_000_000  # of all selectors of a query together, which are in m
 VALUES_MAX = 2_000_000  # in one answer
 
 
-class Asked(msgspec.Struct, frozen=True):
+class QueryRequest(msgspec.Struct, frozen=True):
     """A query. `step_ms` is 0 for one moment. `series`: of each selector, in the order of `selectors`, the caller's metrics with their labels.
 
     `longer_ms` stands for `lookback_ms` with series of some names.
@@ -45,10 +45,10 @@ class Asked(msgspec.Struct, frozen=True):
     longer_ms: dict[str, int] = {}
 
 
-def _needs(asked: Asked, root: Any) -> dict[Selector, tuple[int, int]]:
+def _needs(asked: QueryRequest, root: Any) -> dict[Selector, tuple[int, int]]:
     """Each selector once, with the times between which its samples are needed."""
     found: dict[Selector, tuple[int, int]] = {}
-    need: Need
+    need: SelectorRange
     for need in queries.needs(root, asked.start_ms, asked.end_ms, asked.lookback_ms):
         first, last = found.get(need.selector, (need.first_ms, need.last_ms))
         found[need.selector] = (min(first, need.first_ms), max(last, need.last_ms))
@@ -58,13 +58,13 @@ def _needs(asked: Asked, root: Any) -> dict[Selector, tuple[int, int]]:
 async def selectors(points: Points, request: Any) -> list[list[Matcher]]:
     """What a query selects: lists of (label, operator, value). Raises QueryRefused."""
     del points
-    asked = msgspec.convert(request, Asked)
+    asked = msgspec.convert(request, QueryRequest)
     return [list(selector) for selector in _needs(asked, queries.parsed(asked.query))]
 
 
 async def evaluate(points: Points, request: Any) -> dict[str, Any]:
     """`{"resultType": …, "result": …}`. Raises QueryRefused."""
-    asked = msgspec.convert(request, Asked)
+    asked = msgspec.convert(request, QueryRequest)
     root = queries.parsed(asked.query)
     times = _times(asked)
     needs = _needs(asked, root)
@@ -82,7 +82,7 @@ async def evaluate(points: Points, request: Any) -> dict[str, Any]:
     return await turns_aside(partial(_answered, evaluation, asked, root, times))
 
 
-async def _answered(evaluation: Evaluation, asked: Asked, root: Any, times: Times) -> Any:
+async def _answered(evaluation: Evaluation, asked: QueryRequest, root: Any, times: Times) -> Any:
     if not asked.step_ms and queries.is_range(root):
         found = await evaluation.ranges(root, times)
         return _matrix([(labels, _within(window)) for labels, window in found])
@@ -90,7 +90,7 @@ async def _answered(evaluation: Evaluation, asked: Asked, root: Any, times: Time
     return _range(value, times) if asked.step_ms else _moment(value, times)
 
 
-def _times(asked: Asked) -> Times:
+def _times(asked: QueryRequest) -> Times:
     if not asked.step_ms:
         return np.array([asked.start_ms], np.int64)
     if (asked.end_ms - asked.start_ms) // asked.step_ms >= STEPS_MAX:

@@ -144,7 +144,7 @@ class Evaluation:
         result = []
         for labels, samples in held:
             await asyncio.sleep(0)
-            known = range_functions.living(samples)
+            known = range_functions.drop_stale_markers(samples)
             result.append((labels, range_functions.windows_of(known, until, length, times)))
         return result
 

@@ -14,7 +14,7 @@ HOUR_NS = 3_600_000 * MS_NS
 SERIES_AT_ONCE = 200
 
 
-class Asked(msgspec.Struct, frozen=True):
+class PresenceQuery(msgspec.Struct, frozen=True):
     """Metrics, and two instants that both belong to the time."""
 
     metric_ids: list[str]
@@ -24,7 +24,7 @@ class Asked(msgspec.Struct, frozen=True):
 
 async def present(points: Points, request: Any) -> list[str]:
     """Those that have a point then, in the same order."""
-    asked = msgspec.convert(request, Asked)
+    asked = msgspec.convert(request, PresenceQuery)
     start_ns, stop_ns = max(asked.start_ms * MS_NS, 0), min((asked.end_ms + 1) * MS_NS, END_NS)
     found: set[str] = set()
     for at in range(0, len(asked.metric_ids), SERIES_AT_ONCE):

@@ -54,7 +54,7 @@ class Matcher(NamedTuple):
 Selector = tuple[Matcher, ...]
 
 
-class Need(NamedTuple):
+class SelectorRange(NamedTuple):
     """Series that a selector matches, between two times (ms, both included)."""
 
     selector: Selector
@@ -164,17 +164,19 @@ def children(node: Any) -> list[Any]:
     return []
 
 
-def needs(root: Any, start_ms: int, end_ms: int, lookback_ms: int) -> Iterator[Need]:
+def needs(root: Any, start_ms: int, end_ms: int, lookback_ms: int) -> Iterator[SelectorRange]:
     """What has to be read for an expression at all steps between two times."""
 
-    def walk(node: Any, first: int, last: int) -> Iterator[Need]:
+    def walk(node: Any, first: int, last: int) -> Iterator[SelectorRange]:
         if isinstance(node, parser.MatrixSelector):
             first, last = moved(node.vector_selector, first, last)
-            yield Need(selector_of(node.vector_selector), first - milliseconds(node.range), last)
+            yield SelectorRange(
+                selector_of(node.vector_selector), first - milliseconds(node.range), last
+            )
             return
         if isinstance(node, parser.VectorSelector):
             first, last = moved(node, first, last)
-            yield Need(selector_of(node), first - lookback_ms, last)
+            yield SelectorRange(selector_of(node), first - lookback_ms, last)
             return
         if isinstance(node, parser.SubqueryExpr):
             first, last = moved(node, first, last)

@@ -43,7 +43,7 @@ class Windows(NamedTuple):
 Result = tuple[Floats, Flags]
 
 
-def living(samples: Samples) -> Samples:
+def drop_stale_markers(samples: Samples) -> Samples:
     """Without the marks of scrapers."""
     stale = samples.values.view(np.int64) == STALE_BITS
     return Samples(samples.times[~stale], samples.values[~stale]) if stale.any() else samples

@@ -9,8 +9,8 @@ from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
-from core.api.app import App, Authenticate, Dialect
-from core.api.call import Call
+from core.api.app import ApiConventions, App, Authenticate
+from core.api.call import ApiRequest
 from core.api.fault import Fault, bad_request
 from core.api.route import OWN, PUBLIC, Route, RouteTable
 from core.sql import rows
@@ -75,34 +75,34 @@ class Samples:
             Route("GET", "/v2/samples/{sample_id}", "get measures", self.sample),
         ]
 
-    async def capabilities(self, call: Call) -> dict[str, Any]:
+    async def capabilities(self, call: ApiRequest) -> dict[str, Any]:
         """What queries may say."""
         del call
         return CAPABILITIES
 
-    async def post(self, call: Call) -> None:
+    async def post(self, call: ApiRequest) -> None:
         """It is for reading."""
         del call
         raise not_built("Samples are not taken here: the Metric API takes measures.")
 
     async def _rows(self, statement: sa.Select[Any]) -> list[Row]:
         async with self._service.database.read() as db:
-            return await rows.rows(db, statement)
+            return await rows.fetch_all(db, statement)
 
-    async def resources(self, call: Call) -> list[Row]:
+    async def resources(self, call: ApiRequest) -> list[Row]:
         """Those that were there at some time of the span, each with links to its meters."""
         asked = selection(call, "limit", "meter_links")
         links = call.query.boolean("meter_links") is not False
         return await self._resources(call, _then(asked), limit_of(call), links=links)
 
-    async def resource(self, call: Call) -> Row:
+    async def resource(self, call: ApiRequest) -> Row:
         """One."""
         name = call.variables["resource_id"]
         wanted = [*_then(selection(call)), RESOURCES.c.original_resource_id == name]
         return _one(call, await self._resources(call, wanted, 1, links=True), "Resource", name)
 
     async def _resources(
-        self, call: Call, conditions: Sequence[Condition], limit: int, *, links: bool
+        self, call: ApiRequest, conditions: Sequence[Condition], limit: int, *, links: bool
     ) -> list[Row]:
         first = sa.select(RESOURCES.c.id).select_from(JOINED).where(*conditions).distinct()
         ids = [row["id"] for row in await self._rows(first.order_by(ORDER[0]).limit(limit))]
@@ -123,7 +123,7 @@ class Samples:
                 found[name]["links"].append({"rel": row["meter"], "href": href})
         return list(found.values())
 
-    async def meters(self, call: Call) -> list[Row]:
+    async def meters(self, call: ApiRequest) -> list[Row]:
         """Each of each resource, or with `unique` each name once."""
         conditions, limit = _then(selection(call, "limit", "unique")), limit_of(call)
         if not call.query.flag("unique"):
@@ -136,7 +136,7 @@ class Samples:
             for row in await self._rows(names.distinct().order_by(METRICS.c.name).limit(limit))
         ]
 
-    async def _selected(self, call: Call, asked: Selection) -> dict[str, Row]:
+    async def _selected(self, call: ApiRequest, asked: Selection) -> dict[str, Row]:
         """Meters by the ids of their metrics. Raises Fault 400 for too many."""
         statement = METERS.where(*asked.conditions).order_by(*ORDER).limit(METERS_MAX + 1)
         if "name" in call.variables:
@@ -146,21 +146,21 @@ class Samples:
             raise bad_request(f"More than {METERS_MAX} meters fit: name a meter or a project.")
         return {row["metric_id"]: row for row in found}
 
-    async def _newest(self, call: Call, asked: Selection, limit: int) -> list[Row]:
+    async def _newest(self, call: ApiRequest, asked: Selection, limit: int) -> list[Row]:
         meters = await self._selected(call, asked)
         question = Newest(list(meters), asked.start_us * 1000, asked.stop_us * 1000, limit)
         found = await self._service.measures.calculate(NEWEST, question)
         return [view.sample(meters[name], time_ns, value) for time_ns, name, value in found]
 
-    async def samples(self, call: Call) -> list[Row]:
+    async def samples(self, call: ApiRequest) -> list[Row]:
         """The newest first."""
         return await self._newest(call, selection(call, "limit"), limit_of(call))
 
-    async def old_samples(self, call: Call) -> list[Row]:
+    async def old_samples(self, call: ApiRequest) -> list[Row]:
         """Those of one meter."""
         return [view.old_sample(one) for one in await self.samples(call)]
 
-    async def sample(self, call: Call) -> Row:
+    async def sample(self, call: ApiRequest) -> Row:
         """One, whose id says of which metric and instant it is."""
         name, conditions = call.variables["sample_id"], selection(call).conditions
         parts, found = SAMPLE.fullmatch(name), list[Row]()
@@ -169,7 +169,7 @@ class Samples:
             found = [one for one in await self._newest(call, asked, 1) if one["id"] == name]
         return _one(call, found, "Sample", name)
 
-    async def statistics(self, call: Call) -> list[Row]:
+    async def statistics(self, call: ApiRequest) -> list[Row]:
         """Of one meter, by groups and periods."""
         asked = selection(call, "groupby", "period", "aggregate.func")
         period_s = integer(0, YEAR_S)("period", call.query.get("period") or "0")
@@ -195,7 +195,7 @@ def _then(asked: Selection) -> list[Condition]:
     return [*asked.conditions, lasted, RESOURCES.c.started_us < asked.stop_us]
 
 
-def _among(call: Call, name: str, known: Sequence[str]) -> list[str]:
+def _among(call: ApiRequest, name: str, known: Sequence[str]) -> list[str]:
     """Values of an argument that may be repeated. Raises Fault 400."""
     found = list(dict.fromkeys(value for field, value in call.query.fields if field == name))
     for value in found:
@@ -204,7 +204,7 @@ def _among(call: Call, name: str, known: Sequence[str]) -> list[str]:
     return found
 
 
-def _one(call: Call, found: Sequence[Row], kind: str, name: str) -> Row:
+def _one(call: ApiRequest, found: Sequence[Row], kind: str, name: str) -> Row:
     """Raises Fault 404, for what is another project's as well."""
     if not found:
         call.absence_is_open = True
@@ -221,5 +221,5 @@ def make_app(service: Service, authenticate: Authenticate, address: str) -> App:
         policy=service.metric_policy,
         authenticate=authenticate,
         address=address,
-        dialect=Dialect(refusal),
+        dialect=ApiConventions(refusal),
     )

@@ -12,7 +12,7 @@ import msgspec
 import numpy as np
 
 from core.errors import Refused
-from meterd.aggregates.offload import aside
+from meterd.aggregates.offload import run_in_thread
 from meterd.points import NOTHING, Points, Series
 from meterd.samples.messages import Figures, Newest, Summed
 
@@ -49,7 +49,7 @@ async def statistics(points: Points, request: Any) -> list[tuple[int, int, Figur
     async for group, one in _each(points, asked):
         periods = _periods(one, origin_ns, asked.period_ns)
         size = len(one.values) * (PERIOD_COST if asked.period_ns else 1)
-        for start_ns, figures in await aside(size, list, periods):
+        for start_ns, figures in await run_in_thread(size, list, periods):
             before = found.get((group, start_ns))
             found[group, start_ns] = figures if before is None else _joined(before, figures)
         _check(len(found))

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from meterd.alarms.fault import invalid, not_authorized
 from meterd.alarms.query import Condition, asked, time_us
@@ -37,7 +37,7 @@ class Selection(NamedTuple):
     stop_us: int
 
 
-def selection(call: Call, *known: str) -> Selection:
+def selection(call: ApiRequest, *known: str) -> Selection:
     """What a caller asks for, of what the Metric API would show him. `known`: arguments beside `q`. Raises Fault 400, 401, 403."""
     _check_arguments(call, known)
     own = call.identity.project_id
@@ -60,7 +60,7 @@ def selection(call: Call, *known: str) -> Selection:
     return Selection(conditions, start_us, stop_us)
 
 
-def _check_arguments(call: Call, known: Collection[str]) -> None:
+def _check_arguments(call: ApiRequest, known: Collection[str]) -> None:
     for name, _ in call.query.fields:
         if name not in known and not name.startswith("q."):
             raise bad_request(f'Unknown argument: "{name[:80]}"')
@@ -79,7 +79,7 @@ def _column(field: str) -> sa.ColumnElement[str]:
     return COLUMNS[field]
 
 
-def limit_of(call: Call) -> int:
+def limit_of(call: ApiRequest) -> int:
     """How many are wanted. Raises Fault 400."""
     limit = call.query.limit()
     if limit is not None and not 1 <= limit <= LIMIT_MAX:

@@ -16,7 +16,7 @@ from core.errors import RingstackError
 from meterd.store.block import BlockWriter
 from meterd.store.head import Head
 from meterd.store.journal import LOG, ROOM, Journal, entry_name
-from meterd.store.manifest import Manifest, Place, Run
+from meterd.store.manifest import BlockRef, Manifest, Run
 from meterd.store.merging import Part, add_head, add_part, grouped, merge_from, parts_of
 from meterd.store.reader import Columns, Located, Reader, Reference, decoded
 from store.concurrent import each
@@ -44,7 +44,7 @@ def is_due(head: Head, now_us: int) -> bool:
     return large or abs(now_us - head.since_us) >= HEAD_AGE_US
 
 
-class Upkeep:
+class Compactor:
     """Keeps the blocks few and large."""
 
     def __init__(self, env: Env, objects: Objects, journal: Journal, reader: Reader) -> None:
@@ -129,7 +129,7 @@ class Upkeep:
                 references = [one for _, references in parts for one in references]
                 yield parts, await self._reader.columns(references)
 
-    async def _store(self, writer: BlockWriter) -> list[Place]:
+    async def _store(self, writer: BlockWriter) -> list[BlockRef]:
         """Write the blocks that are finished."""
         places = []
         for block in writer.finished:
@@ -137,7 +137,7 @@ class Upkeep:
             name = f"{BLOCKS}{made_us:016x}-{self._env.random_bytes(8).hex()}"
             await self._objects.add(ROOM, name, block.body, "block")
             places.append(
-                Place(
+                BlockRef(
                     name, len(block.body), block.index_bytes, block.first, block.last, block.points
                 )
             )

@@ -17,7 +17,7 @@ from contextlib import asynccontextmanager
 from typing import NamedTuple
 
 from core.env import Env
-from core.errors import Corrupt, NotFound, PreconditionFailed, RingstackError, anew
+from core.errors import Corrupt, NotFound, PreconditionFailed, RingstackError, copy_error
 from meterd.store import entry as entries
 from meterd.store import manifest as manifests
 from meterd.store.entry import Arrived, Entry
@@ -160,7 +160,7 @@ class Journal:
             if change in self._waiting:
                 self._waiting.remove(change)
         if change.error is not None:
-            raise anew(change.error)
+            raise copy_error(change.error)
 
     async def _write_waiting(self, first: _Change) -> None:
         group, points = [first], first.points

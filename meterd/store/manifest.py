@@ -19,7 +19,7 @@ SUM_BYTES = 8
 REST_US = 600_000_000  # for which what was replaced is kept: slower readers may be at it
 
 
-class Place(msgspec.Struct, array_like=True, frozen=True):
+class BlockRef(msgspec.Struct, array_like=True, frozen=True):
     """A block: its name, bytes, those of its index, the first and last metric in it, and how many points."""
 
     name: str
@@ -33,7 +33,7 @@ class Place(msgspec.Struct, array_like=True, frozen=True):
 class Run(msgspec.Struct, array_like=True, frozen=True):
     """Blocks in the order of their metrics that were made together; a long series goes on in the next one."""
 
-    places: tuple[Place, ...]
+    places: tuple[BlockRef, ...]
 
     @property
     def size(self) -> int:

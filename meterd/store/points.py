@@ -13,7 +13,7 @@ from core.errors import NotFound, Refused, Unavailable
 from meterd.contract import Batch
 from meterd.points import END_NS, START_NS, Series, between
 from meterd.store import ACCOUNT
-from meterd.store.compaction import HEAD_POINTS_MAX, Upkeep
+from meterd.store.compaction import HEAD_POINTS_MAX, Compactor
 from meterd.store.entry import arrived_of, id_of, key_of
 from meterd.store.journal import Journal, View
 from meterd.store.merging import grouped, joined
@@ -35,7 +35,7 @@ class RingPoints:
         objects = StoreObjects(store, ACCOUNT)
         self._journal = Journal(env, objects)
         self._reader = Reader(objects)
-        self.upkeep = Upkeep(env, objects, self._journal, self._reader)
+        self.upkeep = Compactor(env, objects, self._journal, self._reader)
 
     @property
     def recent_points(self) -> int:

@@ -16,7 +16,7 @@ from core.limits import MIB
 from meterd.points import Series
 from meterd.store.block import Chunk, Column, Index, Row, series_of
 from meterd.store.journal import ROOM
-from meterd.store.manifest import Place, Run
+from meterd.store.manifest import BlockRef, Run
 from store.concurrent import each
 from volume.objects import Objects, Piece
 
@@ -84,7 +84,7 @@ class Reader:
                 break
         return keys
 
-    async def _open_all(self, places: Iterable[Place]) -> dict[str, Opened]:
+    async def _open_all(self, places: Iterable[BlockRef]) -> dict[str, Opened]:
         """Blocks by name, with their indexes."""
         wanted = list(places)
         return dict(
@@ -95,7 +95,7 @@ class Reader:
             )
         )
 
-    async def _open(self, place: Place) -> Opened:
+    async def _open(self, place: BlockRef) -> Opened:
         known = self._opened.get(place.name)
         if known is not None:
             self._opened.move_to_end(place.name)
@@ -149,15 +149,15 @@ def decoded(reference: Reference, columns: Columns) -> Series:
     return series_of(chunk, columns[name, chunk.times], columns[name, chunk.values], name)
 
 
-def _first(place: Place) -> bytes:
+def _first(place: BlockRef) -> bytes:
     return place.first
 
 
-def _last(place: Place) -> bytes:
+def _last(place: BlockRef) -> bytes:
     return place.last
 
 
-def _places_of(run: Run, key: bytes) -> tuple[Place, ...]:
+def _places_of(run: Run, key: bytes) -> tuple[BlockRef, ...]:
     """The blocks of a run that may have a metric."""
     start = bisect_left(run.places, key, key=_last)
     end = bisect_right(run.places, key, key=_first)
@@ -165,7 +165,7 @@ def _places_of(run: Run, key: bytes) -> tuple[Place, ...]:
 
 
 def _locate(
-    key: bytes, runs: Sequence[Sequence[Place]], opened: dict[str, Opened]
+    key: bytes, runs: Sequence[Sequence[BlockRef]], opened: dict[str, Opened]
 ) -> Located | None:
     """What is found of a metric, from the newest run back to one that begins afresh."""
     keep_s, afresh = None, False
@@ -182,7 +182,7 @@ def _locate(
 
 
 def _rows(
-    key: bytes, places: Sequence[Place], opened: dict[str, Opened]
+    key: bytes, places: Sequence[BlockRef], opened: dict[str, Opened]
 ) -> Iterator[tuple[Piece, Row]]:
     for place in places:
         row = opened[place.name].contents.find(key)

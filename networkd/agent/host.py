@@ -18,8 +18,8 @@ from networkd.agent.kernel import Kernel, what
 from networkd.agent.metadata import Metadata
 from networkd.contract import HostReport
 from networkd.plan import host_firewall, underlay
-from networkd.plan.diff import NOTHING, Seen, clashes, steps
-from networkd.plan.host_config import Ground
+from networkd.plan.diff import NOTHING, ObservedNamespace, clashes, steps
+from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import MACHINE, Plan, Space, Table
 from networkd.plan.step import Rules, Step
 
@@ -37,7 +37,7 @@ class Host:
         self._metadata = metadata
         self._host_space = host_space
         self._settled: dict[str, Space] = {}
-        self._seen: dict[str, Seen] = {}
+        self._seen: dict[str, ObservedNamespace] = {}
         self._ruled: dict[str, tuple[Table, ...]] = {}  # rules that were seen to be there
         self._clashes: dict[str, str] = {}  # addresses that the machine cannot have, by network
         self._flows = Flows(env)
@@ -171,13 +171,13 @@ class Host:
         seen = self._seen.get(space)
         return seen is not None and link in seen.links and seen.links[link].up
 
-    async def introduction(self, ground: Ground) -> HostReport:
+    async def introduction(self, ground: HostConfig) -> HostReport:
         """What others need to know of this host before it is told anything. Raises Unavailable."""
         seen = await self._kernel.see(Space(MACHINE)) or NOTHING
         mtus = underlay.mtus(ground, seen.links, seen.addresses)
         return HostReport("", ground.tunnel_address, physical=dict(ground.bridges), mtus=mtus)
 
-    def report(self, plan: Plan, ground: Ground, faults: dict[str, str]) -> HostReport:
+    def report(self, plan: Plan, ground: HostConfig, faults: dict[str, str]) -> HostReport:
         """What there is now."""
         ports = [port for port, place in plan.ports.items() if self.wired(*place)]
         seen = self._seen.get(MACHINE, NOTHING)

@@ -25,7 +25,7 @@ from core.runtime import command, netns
 from networkd.agent import apply, gratuitous_arp, netfilter, observe
 from networkd.agent import netns as inside
 from networkd.agent.watch import Changes
-from networkd.plan.diff import TABLES, Seen
+from networkd.plan.diff import TABLES, ObservedNamespace
 from networkd.plan.plan import MACHINE, Space, Table
 from networkd.plan.step import AddLink, AddSpace, Rules, Step, transaction
 
@@ -49,13 +49,13 @@ class Kernel:
         self._loaded: dict[str, Loaded] = {}  # by namespace
         self._changes = Changes()
 
-    async def see(self, wanted: Space) -> Seen | None:
+    async def see(self, wanted: Space) -> ObservedNamespace | None:
         """What a namespace has; None when there is none. Raises Unavailable."""
 
-        def look() -> Seen:
+        def look() -> ObservedNamespace:
             devices = dict(socket.if_nameindex())  # of the machine, which tunnels leave by
 
-            def work() -> Seen:
+            def work() -> ObservedNamespace:
                 self._changes.begin(wanted.name)
                 return observe.seen(tuple(wanted.settings), devices)
 

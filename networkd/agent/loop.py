@@ -23,8 +23,8 @@ from networkd.agent.host import Host
 from networkd.agent.state_file import Memory
 from networkd.agent.watch import Watch
 from networkd.contract import HostReport, HostState, Network, Router
-from networkd.plan.host_config import Ground
-from networkd.plan.metadata_ports import Askers
+from networkd.plan.host_config import HostConfig
+from networkd.plan.metadata_ports import MetadataPorts
 from networkd.plan.state import plan
 
 log = logging.getLogger("ringstack.network")
@@ -49,10 +49,10 @@ class Loop:
         env: Env,
         control: Control,
         host: Host,
-        ground: Ground,
+        ground: HostConfig,
         memory: Memory,
         shown: dict[str, float],
-        follow: Callable[[Ground], Ground],
+        follow: Callable[[HostConfig], HostConfig],
     ) -> None:
         self._env = env
         self._control = control
@@ -63,7 +63,7 @@ class Loop:
         self._follow = follow  # the ground as it is now
         self._changed = asyncio.Event()
         self.state: HostState | None = None
-        self.askers = Askers(HostState("", ""))
+        self.askers = MetadataPorts(HostState("", ""))
         self.faults: dict[str, str] = {}
         self._report: HostReport | None = None
         self._told: dict[str, str] = {}
@@ -153,7 +153,7 @@ class Loop:
         try:
             wanted = plan(state, self._ground, self._things)
             self._things = wanted.things
-            self.askers = Askers(state)
+            self.askers = MetadataPorts(state)
             self._wanted = frozenset(wanted.spaces[wanted.host_space].links)
             self.faults = await self._host.settle(wanted, full=full)
             await self._watch.ensure()

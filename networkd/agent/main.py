@@ -39,7 +39,7 @@ async def serve(data: Path) -> None:
     metrics_port = await daemon.serve_metrics(Metrics(lambda: shown))
     missing = prerequisites.missing()
     daemon.report_ready({"metrics": metrics_port})
-    waiting = asyncio.create_task(daemon.until_told(stop))
+    waiting = asyncio.create_task(daemon.wait_for_signal(stop))
     said = ""
     while missing and not stop.is_set():
         if said != (said := "; ".join(missing)):

@@ -71,7 +71,7 @@ def _socket(link: str) -> socket.socket:
     return listener
 
 
-class Door(NamedTuple):
+class MetadataListener(NamedTuple):
     """A listener at work."""
 
     listener: Listener
@@ -94,7 +94,7 @@ class Metadata:
         self._env = env
         self._api = api
         self.owner: Owner = nobody
-        self._doors: dict[str, Door] = {}  # by port of ours
+        self._doors: dict[str, MetadataListener] = {}  # by port of ours
         self._free = asyncio.Semaphore(AT_ONCE_MAX)
         self._asking: Counter[str] = Counter()  # by port
 
@@ -111,14 +111,14 @@ class Metadata:
                 faults[port_id] = f"metadata: {error}"
         return faults
 
-    async def _open(self, listener: Listener) -> Door:
+    async def _open(self, listener: Listener) -> MetadataListener:
         made = await self._env.offload(
             lambda: within(listener.space, partial(_socket, listener.link))
         )
         places = asyncio.Semaphore(AT_ONCE_LINK_MAX)
         server = HttpServer(partial(self._handle, listener.network, places))
         await server.listen(listener=made)
-        return Door(listener, made, server)
+        return MetadataListener(listener, made, server)
 
     async def close(self, port_id: str) -> None:
         """Listen there no more."""

@@ -13,7 +13,7 @@ from typing import Any
 
 from pyroute2.iproute.linux import IPRoute
 
-from networkd.plan.diff import Seen
+from networkd.plan.diff import ObservedNamespace
 from networkd.plan.plan import VXLAN, Link, Path
 
 UP = 1  # IFF_UP
@@ -118,11 +118,13 @@ def settings(keys: Iterable[str]) -> dict[str, str]:
     return found
 
 
-def seen(keys: Iterable[str], devices: Mapping[int, str] = MappingProxyType({})) -> Seen:
+def seen(
+    keys: Iterable[str], devices: Mapping[int, str] = MappingProxyType({})
+) -> ObservedNamespace:
     """All of this thread's namespace but its rules. Raises OSError and what the kernel refuses."""
     with IPRoute() as kernel:
         found, indexes = links(kernel, devices)
-        return Seen(
+        return ObservedNamespace(
             links=found,
             addresses=addresses(kernel, indexes),
             paths=paths(kernel, indexes),

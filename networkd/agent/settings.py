@@ -25,7 +25,7 @@ from core.errors import Corrupt
 from core.installation import Config, Installation
 from core.real import write_durably
 from networkd.plan import values
-from networkd.plan.host_config import TRACKED_MAX, TUNNEL_PORT, Ground
+from networkd.plan.host_config import TRACKED_MAX, TUNNEL_PORT, HostConfig
 
 FILE = "network.json"
 VOLUMES_PORT = "block/port"  # written by blockd, which serves before this agent starts
@@ -81,7 +81,9 @@ def name_servers(files: Iterable[Path] = RESOLVERS) -> tuple[str, ...]:
     return ()
 
 
-def follow_names(ground: Ground, settings: Settings, files: Iterable[Path] = RESOLVERS) -> Ground:
+def follow_names(
+    ground: HostConfig, settings: Settings, files: Iterable[Path] = RESOLVERS
+) -> HostConfig:
     """The same with the name servers that the machine has now: one that is carried about meets others every day."""
     if not settings.nat or settings.name_servers:
         return ground
@@ -137,9 +139,9 @@ def ground(
     config: Config,
     host_space: str,
     closed_ports: tuple[tuple[int, int], ...] = (),
-) -> Ground:
+) -> HostConfig:
     """What the plan needs to know of this host."""
-    return Ground(
+    return HostConfig(
         host_space,
         tunnel_address=tunnel_address(settings, config),
         tunnel_device=settings.tunnel_device,

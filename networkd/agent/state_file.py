@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 
 from core.real import write_durably
-from networkd.contract import HostState, Kept
+from networkd.contract import HostState, RetainedPort
 from networkd.plan.retained_ports import own_part, strange, with_kept
 
 log = logging.getLogger("ringstack.network")
@@ -24,7 +24,7 @@ class Memory:
         self._path = path
         self._raw = path.read_bytes() if path.exists() else b""
         self._has = NOTHING
-        self.kept: dict[str, Kept] = {}  # of which the last state said nothing
+        self.kept: dict[str, RetainedPort] = {}  # of which the last state said nothing
         try:
             self._has = msgspec.json.decode(self._raw, type=HostState) if self._raw else NOTHING
         except msgspec.MsgspecError as error:

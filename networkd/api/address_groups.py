@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.route import Route
 from core.sql import rows
@@ -96,7 +96,7 @@ class AddressGroups(Resource):
             )
         await super().delete(db, context, row)
 
-    def _given(self, call: Call, convert: Convert = ADDRESSES) -> list[str]:
+    def _given(self, call: ApiRequest, convert: Convert = ADDRESSES) -> list[str]:
         item = call.body.get(self.singular, call.body)
         if not isinstance(item, dict) or set(item) != {"addresses"}:
             raise malformed("The body must be an address group with its addresses.")
@@ -106,7 +106,7 @@ class AddressGroups(Resource):
         return found
 
     async def _change(
-        self, db: Connection, call: Call, row: Row, addresses: list[str]
+        self, db: Connection, call: ApiRequest, row: Row, addresses: list[str]
     ) -> dict[str, Any]:
         check_revision(call, row)
         if len(addresses) > ADDRESSES_MAX:
@@ -115,7 +115,7 @@ class AddressGroups(Resource):
         await touch(db, self.service, self.table, row["id"])
         return {"address_group": await self.answer(db, call, row["id"])}
 
-    async def add(self, call: Call) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> dict[str, Any]:
         """Addresses that are not in it yet."""
         given = self._given(call)
         name = call.variables["id"]
@@ -133,7 +133,7 @@ class AddressGroups(Resource):
                 )
             return await self._change(db, call, row, [*row["addresses"], *given])
 
-    async def take(self, call: Call) -> dict[str, Any]:
+    async def take(self, call: ApiRequest) -> dict[str, Any]:
         """Addresses that are in it; one that is no network cannot be."""
         given = self._given(call, array(address_or_cidr))
         name = call.variables["id"]

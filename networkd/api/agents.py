@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
@@ -31,7 +31,7 @@ BINARY = {
     METADATA_AGENT: "neutron-metadata-agent",
 }
 Views = list[View]
-NULL = Answer(b"null")  # what Neutron answers when it has nothing to say
+NULL = ApiResponse(b"null")  # what Neutron answers when it has nothing to say
 ATTRIBUTES = frozenset(
     {
         "id",
@@ -126,7 +126,7 @@ class Agents:
             Route("GET", "/v2.0/networks/{id}/dhcp-agents", "get_dhcp-agents", self.of_network),
         ]
 
-    async def _agent(self, db: Connection, call: Call, kind: str = "") -> Row:
+    async def _agent(self, db: Connection, call: ApiRequest, kind: str = "") -> Row:
         name = call.variables["id"]
         if not call.may("get_agent"):
             call.absence_is_open = True
@@ -137,7 +137,7 @@ class Agents:
                 return row
         raise absent("Agent", name)
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All; to who may see none of them the list is empty."""
         call.allowed = True
         wanted = asked(call.query.fields, ATTRIBUTES)
@@ -146,12 +146,12 @@ class Agents:
         views = [view_of(row) for row in found]
         return listed(call, "agents", page(views, wanted))
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         async with self._service.database.read() as db:
             return {"agent": view_of(await self._agent(db, call))}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Close one, or describe it."""
         given = call.body.get("agent")
         if not isinstance(given, dict) or not set(given) <= {"admin_state_up", "description"}:
@@ -166,7 +166,7 @@ class Agents:
             await rows.update(db, self.TABLE, row["id"], columns)
             return {"agent": view_of(await self._agent(db, call))}
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """Forget one; it comes back when its host reports again."""
         async with self._service.database.write() as db:
             row = await self._agent(db, call)
@@ -177,19 +177,19 @@ class Agents:
 
     # routers
 
-    async def routers_of(self, call: Call) -> dict[str, Any]:
+    async def routers_of(self, call: ApiRequest) -> dict[str, Any]:
         """The routers on an agent's host."""
         async with self._service.database.read() as db:
             agent = await self._agent(db, call, L3_AGENT)
-            found = await rows.matching(db, routers.TABLE, host=agent["host"])
+            found = await rows.filter_by(db, routers.TABLE, host=agent["host"])
             return {"routers": [_public(one) for one in await self._routers.shown(db, found)]}
 
-    def _named(self, call: Call, name: str) -> str:
+    def _named(self, call: ApiRequest, name: str) -> str:
         if set(call.body) != {name}:
             raise malformed(f"Unable to find '{name}' in request body")
         return str(uuid(call.body[name], name))
 
-    async def add_router(self, call: Call) -> Answer:
+    async def add_router(self, call: ApiRequest) -> ApiResponse:
         """Let a router live there. Raises Fault 409 when it lives elsewhere."""
         name = self._named(call, "router_id")
         async with self._service.database.write() as db:
@@ -208,7 +208,7 @@ class Agents:
                 await agent_scheduler.place_router(db, row, agent["host"])
         return NULL
 
-    async def drop_router(self, call: Call) -> None:
+    async def drop_router(self, call: ApiRequest) -> None:
         """Take a router from there; another living host gets it, if there is one."""
         name = call.variables["router_id"]
         async with self._service.database.write() as db:
@@ -227,7 +227,7 @@ class Agents:
             async with changing(db, self._service, "router", name):
                 await agent_scheduler.place_router(db, row, others[0] if others else "")
 
-    async def of_router(self, call: Call) -> dict[str, Any]:
+    async def of_router(self, call: ApiRequest) -> dict[str, Any]:
         """The agent on whose host a router lives."""
         call.allow()
         async with self._service.database.read() as db:
@@ -244,21 +244,21 @@ class Agents:
     # networks
 
     async def _serving(self, db: Connection, network_id: str) -> set[str]:
-        found = await rows.matching(db, port.port, network_id=network_id, device_owner=ports.DHCP)
+        found = await rows.filter_by(db, port.port, network_id=network_id, device_owner=ports.DHCP)
         return {row["host"] for row in found} | await agent_scheduler.given_hosts(db, network_id)
 
-    async def networks_of(self, call: Call) -> dict[str, Any]:
+    async def networks_of(self, call: ApiRequest) -> dict[str, Any]:
         """The networks that an agent's host serves."""
         async with self._service.database.read() as db:
             agent = await self._agent(db, call, DHCP_AGENT)
             found = [
                 row
-                for row in await rows.matching(db, networks.TABLE)
+                for row in await rows.filter_by(db, networks.TABLE)
                 if agent["host"] in await self._serving(db, row["id"])
             ]
             return {"networks": [_public(one) for one in await self._networks.shown(db, found)]}
 
-    async def add_network(self, call: Call) -> Answer:
+    async def add_network(self, call: ApiRequest) -> ApiResponse:
         """Let a host serve a network although no guest of it is there."""
         name = self._named(call, "network_id")
         async with self._service.database.write() as db:
@@ -276,7 +276,7 @@ class Agents:
             await self._service.changes.add(db, [name, agent["host"]])
         return NULL
 
-    async def drop_network(self, call: Call) -> None:
+    async def drop_network(self, call: ApiRequest) -> None:
         """Take that back. Raises Fault 409 while guests are there."""
         name = call.variables["network_id"]
         async with self._service.database.write() as db:
@@ -293,7 +293,7 @@ class Agents:
             await agent_scheduler.refresh_dhcp(db, self._service, name, agent["host"])
             await self._service.changes.add(db, [name, agent["host"]])
 
-    async def of_network(self, call: Call) -> dict[str, Any]:
+    async def of_network(self, call: ApiRequest) -> dict[str, Any]:
         """The agents whose hosts serve a network."""
         call.allow()
         async with self._service.database.read() as db:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import OWN, PUBLIC, Route
 from networkd.api.extensions import EXTENSIONS, shown
 from networkd.fault import NetworkFault
@@ -40,12 +40,12 @@ class Discovery:
             Route("GET", "/v2.0/extensions/{alias}", OWN, self.extension),
         ]
 
-    async def versions(self, call: Call) -> dict[str, Any]:
+    async def versions(self, call: ApiRequest) -> dict[str, Any]:
         """All versions."""
         link = {"rel": "self", "href": f"{call.base}/v2.0/"}
         return {"versions": [{"id": "v2.0", "status": "CURRENT", "links": [link]}]}
 
-    async def resources(self, call: Call) -> dict[str, Any]:
+    async def resources(self, call: ApiRequest) -> dict[str, Any]:
         """The collections of version 2."""
         return {
             "resources": [
@@ -58,12 +58,12 @@ class Discovery:
             ]
         }
 
-    async def extensions(self, call: Call) -> dict[str, Any]:
+    async def extensions(self, call: ApiRequest) -> dict[str, Any]:
         """All that are built."""
         del call
         return {"extensions": [shown(alias) for alias in EXTENSIONS]}
 
-    async def extension(self, call: Call) -> dict[str, Any]:
+    async def extension(self, call: ApiRequest) -> dict[str, Any]:
         """One of them."""
         alias = call.variables["alias"]
         if alias not in EXTENSIONS:

@@ -40,7 +40,7 @@ from networkd.converters import (
     wrong,
 )
 from networkd.db import floating_ips, networks, ports
-from networkd.db.floating_ips import Inside
+from networkd.db.floating_ips import InternalTarget
 from networkd.fault import absent, bad, in_use
 from networkd.hostsync import hosts
 from networkd.states import ERROR
@@ -90,7 +90,9 @@ class FloatingIps(Resource):
         targets = {
             row["id"]: row
             for part in ports.pieces(inner)
-            for row in await rows.rows(db, sa.select(port.port).where(port.port.c.id.in_(part)))
+            for row in await rows.fetch_all(
+                db, sa.select(port.port).where(port.port.c.id.in_(part))
+            )
         }
         home = router.router.c
         up = sa.select(home.id).where(
@@ -173,12 +175,12 @@ class FloatingIps(Resource):
 
     async def _inside_of(
         self, db: Connection, context: RequestContext, row: Row, given: Row
-    ) -> Inside:
+    ) -> InternalTarget:
         port_id, text_ = given.get("port_id"), given.get("fixed_ip_address")
         if port_id is None:
             if text_ is not None:
                 raise bad("fixed_ip_address cannot be specified without a port_id")
-            return Inside()
+            return InternalTarget()
         inner = await ports.get(db, port_id)
         own = inner["project_id"] in {row["project_id"], context.identity.project_id}
         if not own and not context.may("context_is_admin"):

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import forbidden
 from core.api.route import Route
 from networkd.contract import HostReport, HostState
@@ -25,7 +25,7 @@ LOOKS_AT_ONCE = 2
 
 
 class Seen(NamedTuple):
-    """What a host should have, as far as it needs to be remembered (`networkd.hostsync.hosts.Look`)."""
+    """What a host should have, as far as it needs to be remembered (`networkd.hostsync.hosts.HostSnapshot`)."""
 
     version: str
     things: frozenset[str]
@@ -49,7 +49,7 @@ class Hosts:
             Route("POST", "/host/{host}", "report_host", self.report, 204, _any),
         ]
 
-    def _name(self, call: Call) -> str:
+    def _name(self, call: ApiRequest) -> str:
         call.allow()
         name = call.variables["host"]
         if not NAME.fullmatch(name):
@@ -58,7 +58,7 @@ class Hosts:
             raise forbidden("A host speaks for itself alone.")
         return name
 
-    async def state(self, call: Call) -> Answer:
+    async def state(self, call: ApiRequest) -> ApiResponse:
         """The whole state, of a host that has reported: at once when it differs from the version `seen`.
 
         When it still does not after `wait_s` seconds, the answer is that version alone. The state is composed anew only after a change of
@@ -77,9 +77,9 @@ class Hosts:
             if not await self._is_known(name, seen):
                 found = await self._look(name)
                 if found.version != seen:
-                    return Answer(msgspec.json.encode(found))
+                    return ApiResponse(msgspec.json.encode(found))
             if left_s <= 0:
-                return Answer(msgspec.json.encode(HostState(seen or "", name)))
+                return ApiResponse(msgspec.json.encode(HostState(seen or "", name)))
             await changes.feed.wait(left_s if alone else min(left_s, AGAIN_S), mark)
             left_s -= loop.time() - began
 
@@ -109,7 +109,7 @@ class Hosts:
         self._seen[name] = Seen(found.state.version, found.things, found.number, until_s)
         return found.state
 
-    async def report(self, call: Call) -> None:
+    async def report(self, call: ApiRequest) -> None:
         """What has been done."""
         name = self._name(call)
         try:

@@ -20,7 +20,7 @@ TAG_FILTERS = ("tags", "tags-any", "not-tags", "not-tags-any")
 LIMIT_MAX = 10_000
 
 
-class Asked(NamedTuple):
+class ListQuery(NamedTuple):
     """What a query wants."""
 
     filters: Mapping[str, list[str]]
@@ -50,7 +50,7 @@ def truth(text: str, name: str) -> bool:
     )
 
 
-def asked(fields: Fields, known: Iterable[str]) -> Asked:
+def asked(fields: Fields, known: Iterable[str]) -> ListQuery:
     """A query's meaning for a resource with some attributes. Raises Fault 400."""
     names = frozenset(known)
     filters: dict[str, list[str]] = {}
@@ -65,7 +65,7 @@ def asked(fields: Fields, known: Iterable[str]) -> Asked:
         else:
             raise malformed(f"['{name[:80]}'] is invalid attribute for filtering")
     last = dict(fields)
-    return Asked(
+    return ListQuery(
         filters,
         tags,
         frozenset(value for name, value in fields if name == "fields" and value),
@@ -104,7 +104,7 @@ def _sorts(fields: Fields, names: frozenset[str]) -> tuple[tuple[str, bool], ...
     return tuple(found.items())
 
 
-def fits(view: View, wanted: Asked) -> bool:
+def fits(view: View, wanted: ListQuery) -> bool:
     """Whether something passes all filters."""
     return all(
         _equal(view.get(name, view.get(f"_{name}")), values, name)
@@ -160,7 +160,7 @@ def _order(value: Any) -> tuple[int, Any]:
     return 2, str(value)
 
 
-def page(views: Iterable[View], wanted: Asked) -> Page:
+def page(views: Iterable[View], wanted: ListQuery) -> Page:
     """What of the things that fit is on the page, in order. Raises Fault 404 for a marker that is not there.
 
     Things without an id (zones, availabilities) have nothing that a marker could name: they come on one page.

@@ -247,7 +247,7 @@ class Networks(Resource):
         """With its subnets, its own ports, and floating addresses that point nowhere."""
         del context
         await networks.check_unused(db, row["id"])
-        for one in await rows.matching(db, floating_ips.TABLE, floating_network_id=row["id"]):
+        for one in await rows.filter_by(db, floating_ips.TABLE, floating_network_id=row["id"]):
             await floating_ips.remove(db, one)
         await rows.delete(db, self.table, self.table.c.id == row["id"])
 

@@ -7,7 +7,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
@@ -43,7 +43,7 @@ class Overview:
             ),
         ]
 
-    async def zones(self, call: Call) -> dict[str, Any]:
+    async def zones(self, call: ApiRequest) -> dict[str, Any]:
         """The one there is, for networks and for routers."""
         call.allow()
         wanted = asked(call.query.fields, ("name", "resource", "state"))
@@ -53,14 +53,14 @@ class Overview:
         ]
         return listed(call, "availability_zones", page(views, wanted))
 
-    async def providers(self, call: Call) -> dict[str, Any]:
+    async def providers(self, call: ApiRequest) -> dict[str, Any]:
         """Who makes routers."""
         call.allow()
         wanted = asked(call.query.fields, ("service_type", "name", "default"))
         views = [{"service_type": "L3_ROUTER_NAT", "name": "single_node", "default": True}]
         return listed(call, "service_providers", page([dict(view) for view in views], wanted))
 
-    async def availabilities(self, call: Call) -> dict[str, Any]:
+    async def availabilities(self, call: ApiRequest) -> dict[str, Any]:
         """Of every network; to who may see none of them the list is empty."""
         call.allowed = True
         fields = [pair for pair in call.query.fields if pair[0] != "ip_version"]
@@ -68,11 +68,11 @@ class Overview:
         wanted = asked(fields, FILTERS)
         async with self._service.database.read() as db:
             allowed = call.may("get_network_ip_availability")
-            found = await rows.matching(db, networks.TABLE) if allowed else []
+            found = await rows.filter_by(db, networks.TABLE) if allowed else []
             views = [await self._view(db, row, versions) for row in found]
         return listed(call, "network_ip_availabilities", page(views, wanted))
 
-    async def availability(self, call: Call) -> dict[str, Any]:
+    async def availability(self, call: ApiRequest) -> dict[str, Any]:
         """Of one network."""
         call.allow()
         async with self._service.database.read() as db:

@@ -6,7 +6,7 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
@@ -38,7 +38,7 @@ class Quotas:
             Route("DELETE", single, "delete_quota", self.reset, 204),
         ]
 
-    def _project(self, call: Call, *, reads: bool = False) -> str:
+    def _project(self, call: ApiRequest, *, reads: bool = False) -> str:
         """The project in the path. Everybody reads the limits of the own one, as in Neutron; the rule is about others and changes."""
         name = call.variables["id"]
         if name in {"tenant", "project"}:
@@ -51,7 +51,7 @@ class Quotas:
             call.allow(of={"project_id": name, "tenant_id": name})
         return name
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """Of projects that have limits of their own."""
         call.allow(of={"project_id": call.identity.project_id})
         async with self._service.database.read() as db:
@@ -65,7 +65,7 @@ class Quotas:
             ]
         return {"quotas": found}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Of one; `tenant` is the caller's own."""
         if call.variables["id"] in {"tenant", "project"}:
             call.allowed = True
@@ -75,12 +75,12 @@ class Quotas:
         async with self._service.database.read() as db:
             return {"quota": await quotas.limits_of(db, name)}
 
-    async def default(self, call: Call) -> dict[str, Any]:
+    async def default(self, call: ApiRequest) -> dict[str, Any]:
         """What holds for projects without limits of their own."""
         self._project(call, reads=True)
         return {"quota": dict(quotas.DEFAULTS)}
 
-    async def details(self, call: Call) -> dict[str, Any]:
+    async def details(self, call: ApiRequest) -> dict[str, Any]:
         """With usage. Nothing is ever reserved: what a request takes it has taken when it is answered."""
         name = self._project(call, reads=True)
         async with self._service.database.read() as db:
@@ -92,7 +92,7 @@ class Quotas:
             }
         }
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Change some; with `check_limit` none below what is used."""
         name = self._project(call)
         given = call.body.get("quota")
@@ -127,7 +127,7 @@ class Quotas:
                     "InvalidQuotaValue",
                 )
 
-    async def reset(self, call: Call) -> None:
+    async def reset(self, call: ApiRequest) -> None:
         """Back to the defaults."""
         name = self._project(call)
         async with self._service.database.write() as db:

@@ -15,7 +15,7 @@ from urllib.parse import urlencode
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.route import Route
 from core.cooperative_yield import in_turns
@@ -169,7 +169,7 @@ class Resource:
         del context
         await rows.delete(db, self.table, self.table.c.id == row["id"])
 
-    async def prepare(self, call: Call) -> None:
+    async def prepare(self, call: ApiRequest) -> None:
         """Before a list or a look."""
 
     # policy
@@ -257,7 +257,7 @@ class Resource:
         """A row that the caller may see, and all that is shown of it."""
         context.absence_is_open = True
         wanted = sa.select(self.table).where(self.table.c.id == name, *self.within(context))
-        row = await rows.first(db, wanted)
+        row = await rows.fetch_one(db, wanted)
         if row is not None:
             view = (await self.shown(db, [row]))[0]
             if self._visible(context, view, {}) is not None:
@@ -272,14 +272,14 @@ class Resource:
         self, db: Connection, context: RequestContext, names: Sequence[str]
     ) -> Sequence[View]:
         """Rows as their caller may see them, in the order of their ids given."""
-        found = {row["id"]: row for row in await rows.among(db, self.table, "id", names)}
+        found = {row["id"]: row for row in await rows.filter_in(db, self.table, "id", names)}
         views = await self.shown(db, [found[name] for name in names])
         known: dict[Any, bool] = {}
         return [chosen(self._visible(context, one, known) or one, frozenset()) for one in views]
 
     # operations
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """A page of what the caller may see."""
         call.allowed = True
         known = self.known()
@@ -298,7 +298,7 @@ class Resource:
         remembered: dict[Any, bool] = {}
         async with self.service.database.read() as db:
             every = await self.shown(
-                db, await rows.rows(db, sa.select(self.table).where(*conditions))
+                db, await rows.fetch_all(db, sa.select(self.table).where(*conditions))
             )
         views = [
             view
@@ -311,7 +311,7 @@ class Resource:
         """Names of all attributes."""
         return set(self.attributes)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One of them."""
         await self.prepare(call)
         async with self.service.database.read() as db:
@@ -320,7 +320,7 @@ class Resource:
         fields = frozenset(value for name, value in call.query.fields if name == "fields")
         return {self.singular: chosen(self._visible(call, view, {}) or view, fields)}
 
-    async def post(self, call: Call) -> dict[str, Any]:
+    async def post(self, call: ApiRequest) -> dict[str, Any]:
         """Make one, or several in one transaction."""
         call.absence_is_open = True
         await self.prepare(call)
@@ -337,12 +337,12 @@ class Resource:
             made = await self.answers(db, call, names)
         return {self.plural: made} if many else {self.singular: made[0]}
 
-    def _inside(self, call: Call) -> Any:
+    def _inside(self, call: ApiRequest) -> Any:
         if set(call.body) != {self.singular}:
             raise malformed(f"Unable to find '{self.singular}' in request body")
         return call.body[self.singular]
 
-    def _asked(self, call: Call, item: Any) -> tuple[Row, Sequence[str]]:
+    def _asked(self, call: ApiRequest, item: Any) -> tuple[Row, Sequence[str]]:
         """A new thing in normal form, and the attributes that its body names. Raises Fault 400."""
         if not isinstance(item, dict):
             raise malformed(f"Invalid input for {self.singular}: it is not an object.")
@@ -379,7 +379,7 @@ class Resource:
                 await quotas.check(db, project_id, self.quota, count)
         return await self.create_all(db, context, [given for given, _ in asked])
 
-    async def put(self, call: Call) -> dict[str, Any]:
+    async def put(self, call: ApiRequest) -> dict[str, Any]:
         """Change one."""
         item = self._inside(call)
         if not isinstance(item, dict):
@@ -401,7 +401,7 @@ class Resource:
             return nullcontext()
         return changing(db, self.service, self.singular, name)
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """Remove one."""
         async with self.service.database.write() as db:
             row, view = await self.seen(db, call, call.variables["id"])
@@ -441,7 +441,7 @@ def own_project(context: RequestContext, body: dict[str, Any]) -> str:
     return wanted
 
 
-def check_revision(call: Call, row: Row) -> None:
+def check_revision(call: ApiRequest, row: Row) -> None:
     """`If-Match: revision_number=N` holds. Raises Fault 412."""
     condition = call.request.header("if-match")
     if condition is None:
@@ -457,7 +457,7 @@ def check_revision(call: Call, row: Row) -> None:
         )
 
 
-def listed(call: Call, plural: str, found: Page) -> dict[str, Any]:
+def listed(call: ApiRequest, plural: str, found: Page) -> dict[str, Any]:
     """The body of a list, with links when the caller asked for pages."""
     fields = frozenset(value for name, value in call.query.fields if name == "fields" and value)
     body: dict[str, Any] = {plural: [chosen(view, fields) for view in found.views]}

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 from typing import Any, ClassVar
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.route import Route
 from core.sql import rows
@@ -184,13 +184,13 @@ class Routers(Resource):
 
     # interfaces
 
-    async def _for_action(self, db: Connection, call: Call) -> Row:
+    async def _for_action(self, db: Connection, call: ApiRequest) -> Row:
         row, view = await self.seen(db, call, call.variables["id"])
         self.permit(call, call.route.rule, target_of(view))
         check_revision(call, row)
         return row
 
-    def _named(self, call: Call) -> tuple[str | None, str | None]:
+    def _named(self, call: ApiRequest) -> tuple[str | None, str | None]:
         unknown = sorted(set(call.body) - {"subnet_id", "port_id"})
         if unknown:
             raise malformed(f"Unrecognized attribute(s) '{unknown[0][:80]}'")
@@ -225,7 +225,7 @@ class Routers(Resource):
             raise absent("Subnet", name) from None
         return row
 
-    async def add_interface(self, call: Call) -> dict[str, Any]:
+    async def add_interface(self, call: ApiRequest) -> dict[str, Any]:
         """By a subnet, whose gateway's address it gets, or by a port."""
         subnet_id, port_id = self._named(call)
         if subnet_id and port_id:
@@ -253,7 +253,7 @@ class Routers(Resource):
             await touch(db, self.service, self.table, row["id"])
         return _told(row, made, subnet_ids)
 
-    async def remove_interface(self, call: Call) -> dict[str, Any]:
+    async def remove_interface(self, call: ApiRequest) -> dict[str, Any]:
         """By a subnet, a port, or both."""
         subnet_id, port_id = self._named(call)
         name = call.variables["id"]
@@ -296,15 +296,15 @@ class Routers(Resource):
 
     # extra routes, one by one
 
-    async def add_routes(self, call: Call) -> dict[str, Any]:
+    async def add_routes(self, call: ApiRequest) -> dict[str, Any]:
         """Those that are there already stay."""
         return await self._change_routes(call, add=True)
 
-    async def remove_routes(self, call: Call) -> dict[str, Any]:
+    async def remove_routes(self, call: ApiRequest) -> dict[str, Any]:
         """Those that are not there do not matter."""
         return await self._change_routes(call, add=False)
 
-    async def _change_routes(self, call: Call, *, add: bool) -> dict[str, Any]:
+    async def _change_routes(self, call: ApiRequest, *, add: bool) -> dict[str, Any]:
         item = self._inside(call)
         if not isinstance(item, dict) or set(item) != {"routes"}:
             raise malformed("The body must be a router with its routes.")

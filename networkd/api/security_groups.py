@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Sequence
 from typing import Any, ClassVar
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.sql import rows
 from core.sql.database import Connection
@@ -78,7 +78,7 @@ class SecurityGroups(Resource):
         "security_group_rules": SHOWN_ONLY,
     }
 
-    async def prepare(self, call: Call) -> None:
+    async def prepare(self, call: ApiRequest) -> None:
         """Every project has its default group as soon as it looks."""
         project_id = call.identity.project_id
         if not project_id:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import ipaddress
 from typing import Any, ClassVar
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.context import RequestContext
 from core.api.route import Route
 from core.sql import rows
@@ -169,7 +169,7 @@ class SubnetPools(Resource):
             )
         await super().delete(db, context, row)
 
-    def _given(self, call: Call) -> list[str]:
+    def _given(self, call: ApiRequest) -> list[str]:
         body = call.body.get("subnetpool", call.body)
         if not isinstance(body, dict) or set(body) != {"prefixes"}:
             raise malformed("The body must hold prefixes.")
@@ -183,7 +183,7 @@ class SubnetPools(Resource):
         await touch(db, self.service, self.table, row["id"])
         return {"prefixes": prefixes}
 
-    async def add(self, call: Call) -> dict[str, Any]:
+    async def add(self, call: ApiRequest) -> dict[str, Any]:
         """More prefixes."""
         given = self._given(call)
         async with self.service.database.write() as db:
@@ -192,7 +192,7 @@ class SubnetPools(Resource):
             check_revision(call, row)
             return await self._change(db, row, [*row["prefixes"], *given])
 
-    async def take(self, call: Call) -> dict[str, Any]:
+    async def take(self, call: ApiRequest) -> dict[str, Any]:
         """Fewer, as long as no subnet was cut from them."""
         given = self._given(call)
         async with self.service.database.write() as db:

@@ -101,7 +101,7 @@ class Subnets(Resource):
         homes: dict[str, Row] = {}
         for part in ports.pieces({row["network_id"] for row in found}):
             statement = columns.where(table.c.id.in_(part))
-            homes |= {row["id"]: row for row in await rows.rows(db, statement)}
+            homes |= {row["id"]: row for row in await rows.fetch_all(db, statement)}
         return [self._view(row, homes[row["network_id"]]) for row in found]
 
     def _view(self, row: Row, home: Row) -> View:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
@@ -46,42 +46,42 @@ class Tags:
             ]
         return found
 
-    async def _row(self, db: Connection, call: Call) -> Row:
+    async def _row(self, db: Connection, call: ApiRequest) -> Row:
         row, view = await self._kind.seen(db, call, call.variables["id"])
         self._kind.permit(call, call.route.rule, target_of(view))
         return row
 
-    async def _put(self, db: Connection, call: Call, row: Row, tags: list[str]) -> None:
+    async def _put(self, db: Connection, call: ApiRequest, row: Row, tags: list[str]) -> None:
         check_revision(call, row)
         if len(tags) > TAGS_MAX:
             raise bad(f"The number of tags exceeds the maximum of {TAGS_MAX}.")
         await rows.update(db, self._kind.table, row["id"], {"tags": tags})
         await touch(db, self._service, self._kind.table, row["id"])
 
-    def _given(self, call: Call) -> list[str]:
+    def _given(self, call: ApiRequest) -> list[str]:
         if set(call.body) != {"tags"}:
             raise malformed("Invalid tags body")
         return tags_in_order(call.body["tags"], "tags")
 
-    def _named(self, call: Call) -> str:
+    def _named(self, call: ApiRequest) -> str:
         return str(TAG(call.variables["tag"], "tag"))
 
     def _absent(self, tag: str) -> NetworkFault:
         return NetworkFault(404, "TagNotFound", f"Tag {tag[:80]} could not be found.")
 
-    async def list(self, call: Call) -> dict[str, Any]:
+    async def list(self, call: ApiRequest) -> dict[str, Any]:
         """All."""
         async with self._service.database.read() as db:
             return {"tags": (await self._row(db, call))["tags"]}
 
-    async def replace(self, call: Call) -> dict[str, Any]:
+    async def replace(self, call: ApiRequest) -> dict[str, Any]:
         """These and no others."""
         tags = self._given(call)
         async with self._service.database.write() as db:
             await self._put(db, call, await self._row(db, call), tags)
         return {"tags": tags}
 
-    async def extend(self, call: Call) -> dict[str, Any]:
+    async def extend(self, call: ApiRequest) -> dict[str, Any]:
         """These as well."""
         tags = self._given(call)
         async with self._service.database.write() as db:
@@ -90,19 +90,19 @@ class Tags:
             await self._put(db, call, row, every)
         return {"tags": every}
 
-    async def clear(self, call: Call) -> None:
+    async def clear(self, call: ApiRequest) -> None:
         """None."""
         async with self._service.database.write() as db:
             await self._put(db, call, await self._row(db, call), [])
 
-    async def check(self, call: Call) -> None:
+    async def check(self, call: ApiRequest) -> None:
         """Whether it has one."""
         async with self._service.database.read() as db:
             row = await self._row(db, call)
         if call.variables["tag"] not in row["tags"]:
             raise self._absent(call.variables["tag"])
 
-    async def add(self, call: Call) -> None:
+    async def add(self, call: ApiRequest) -> None:
         """One more."""
         tag = self._named(call)
         async with self._service.database.write() as db:
@@ -110,7 +110,7 @@ class Tags:
             if tag not in row["tags"]:
                 await self._put(db, call, row, sorted([*row["tags"], tag]))
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """One less."""
         tag = call.variables["tag"]
         async with self._service.database.write() as db:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import Route
 from core.sql import rows
 from core.sql.database import Connection
@@ -47,7 +47,7 @@ class Topology:
             Route("DELETE", path, "delete_auto_allocated_topology", self.remove, 204),
         ]
 
-    def _project(self, call: Call) -> str:
+    def _project(self, call: ApiRequest) -> str:
         name = call.variables["project_id"]
         if name in {"null", "None", "none"}:
             name = call.identity.project_id
@@ -56,7 +56,7 @@ class Topology:
         call.allow(of={"project_id": name, "tenant_id": name})
         return name
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """Its id; `fields=dry-run` only tells whether it could be made."""
         name = self._project(call)
         dry = any(pair == ("fields", "dry-run") for pair in call.query.fields)
@@ -69,9 +69,9 @@ class Topology:
                 found = await self._make(db, call, name, (outside, pools))
             return self._told(name, "dry-run=pass" if dry else found["network_id"])
 
-    async def _made(self, db: Connection, call: Call, name: str) -> Row | None:
+    async def _made(self, db: Connection, call: ApiRequest, name: str) -> Row | None:
         """What a project was given, unless its network has been deleted since: then it gets another."""
-        found = await rows.first(db, TABLE.select().where(TABLE.c.project_id == name))
+        found = await rows.fetch_one(db, TABLE.select().where(TABLE.c.project_id == name))
         if found is None or await rows.by_id(db, networks.TABLE, found["network_id"]):
             return found
         router = await rows.by_id(db, routers.TABLE, found["router_id"])
@@ -85,8 +85,8 @@ class Topology:
         return {"auto_allocated_topology": {"id": what, "project_id": name, "tenant_id": name}}
 
     async def _requirements(self, db: Connection) -> tuple[Row, list[Row]]:
-        outside = await rows.matching(db, networks.TABLE, is_default=True, external=True)
-        pools = await rows.matching(db, POOLS, is_default=True, shared=True)
+        outside = await rows.filter_by(db, networks.TABLE, is_default=True, external=True)
+        pools = await rows.filter_by(db, POOLS, is_default=True, shared=True)
         if not outside:
             raise self._impossible("No default router:external network")
         if not pools:
@@ -101,7 +101,7 @@ class Topology:
         )
 
     async def _make(
-        self, db: Connection, call: Call, name: str, given: tuple[Row, list[Row]]
+        self, db: Connection, call: ApiRequest, name: str, given: tuple[Row, list[Row]]
     ) -> Row:
         outside, pools = given
 
@@ -131,11 +131,11 @@ class Topology:
         await self._service.changes.add(db)
         return row
 
-    async def remove(self, call: Call) -> None:
+    async def remove(self, call: ApiRequest) -> None:
         """All of it. Raises Fault 409 while it is used."""
         name = self._project(call)
         async with self._service.database.write() as db:
-            found = await rows.first(db, TABLE.select().where(TABLE.c.project_id == name))
+            found = await rows.fetch_one(db, TABLE.select().where(TABLE.c.project_id == name))
             if found is None:
                 raise NetworkFault(
                     404,

@@ -10,7 +10,7 @@ from core.sql import rows
 from core.sql.database import Connection, changed, happened
 from core.sql.rows import Row
 from networkd.db import networks, ports, routers
-from networkd.db.ports import INTERFACE, Wish
+from networkd.db.ports import INTERFACE, PortRequest
 from networkd.fault import NetworkFault, bad, in_use
 from networkd.ipam import quarantine
 from networkd.ipam.addresses import Choice
@@ -22,7 +22,7 @@ TABLE = router.floatingip
 FORWARDINGS = router.forwarding
 
 
-class Inside(NamedTuple):
+class InternalTarget(NamedTuple):
     """Where a floating address points."""
 
     port_id: str | None = None
@@ -50,7 +50,7 @@ async def outside_port(
         )
     requests = [wanted] if wanted else [{"subnet_id": one["id"]} for one in four]
     for number, request in enumerate(requests):
-        wish = Wish(network_id, ports.FLOATING, "", "", [request], status=NOT_APPLICABLE)
+        wish = PortRequest(network_id, ports.FLOATING, "", "", [request], status=NOT_APPLICABLE)
         try:
             made, choices = await ports.make(db, service, wish)
         except NetworkFault as fault:
@@ -67,7 +67,7 @@ def _four(choices: list[Choice]) -> list[Choice]:
 
 async def point(
     db: Connection, network_id: str, inner: Row, address: str | None, *, own: str = ""
-) -> Inside:
+) -> InternalTarget:
     """Where a floating address of an external network points when it points at a port. Raises Fault 400, 404, 409."""
     held = _four((await ports.addresses_of(db, [inner["id"]])).get(inner["id"], []))
     if not held:
@@ -109,7 +109,7 @@ async def point(
             "PortHasPortForwarding",
         )
     router_id = await router_between(db, network_id, inner["id"], chosen)
-    return Inside(inner["id"], chosen.address, router_id)
+    return InternalTarget(inner["id"], chosen.address, router_id)
 
 
 async def router_between(db: Connection, network_id: str, port_id: str, inner: Choice) -> str:
@@ -143,7 +143,7 @@ async def forwardings_of(db: Connection, *floatingip_ids: str) -> list[Row]:
     """The forwarded ports of some floating addresses."""
     table = FORWARDINGS
     statement = sa.select(table).where(table.c.floatingip_id.in_(floatingip_ids))
-    return await rows.rows(db, statement.order_by(table.c.created_us, table.c.id))
+    return await rows.fetch_all(db, statement.order_by(table.c.created_us, table.c.id))
 
 
 async def remove(db: Connection, row: Row) -> None:

@@ -14,7 +14,7 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from networkd.fault import NetworkFault, absent, in_use
 from networkd.ipam import quarantine
-from networkd.ipam.addresses import Asking, Choice, allocate_all, eui64, space_of, written
+from networkd.ipam.addresses import AddressRequest, Choice, allocate_all, eui64, space_of, written
 from networkd.ipam.allocation import free_in, taken_among
 from networkd.service import Service
 from networkd.states import DOWN
@@ -35,7 +35,7 @@ OF_ROUTERS = (INTERFACE, GATEWAY, FLOATING)
 NOWHERE: Row = {"port_id": None, "fixed_ip_address": None, "router_id": None}
 
 
-class Wish(NamedTuple):
+class PortRequest(NamedTuple):
     """A port that a service of ours makes."""
 
     network_id: str
@@ -75,7 +75,7 @@ async def addresses_of(db: Connection, port_ids: Iterable[str]) -> dict[str, lis
     """The addresses of some ports, in their order."""
     found: dict[str, list[Choice]] = {}
     for part in pieces(port_ids):
-        for row in await rows.among(db, ADDRESSES, "port_id", part, "port_id", "position"):
+        for row in await rows.filter_in(db, ADDRESSES, "port_id", part, "port_id", "position"):
             choice = Choice(row["subnet_id"], row["address"])
             found.setdefault(row["port_id"], []).append(choice)
     return found
@@ -85,18 +85,18 @@ async def groups_of(db: Connection, port_ids: Iterable[str]) -> dict[str, list[s
     """Ids of the security groups of some ports."""
     found: dict[str, list[str]] = {}
     for part in pieces(port_ids):
-        for row in await rows.among(db, GROUPS, "port_id", part, "group_id"):
+        for row in await rows.filter_in(db, GROUPS, "port_id", part, "group_id"):
             found.setdefault(row["port_id"], []).append(row["group_id"])
     return found
 
 
 async def subnets_of(db: Connection, network_id: str) -> list[Row]:
     """The subnets of a network, oldest first."""
-    return await rows.among(db, network.subnet, "network_id", [network_id], "created_us", "id")
+    return await rows.filter_in(db, network.subnet, "network_id", [network_id], "created_us", "id")
 
 
 async def choose(
-    db: Connection, asking: Asking, requested: Sequence[Mapping[str, str]] | None
+    db: Connection, asking: AddressRequest, requested: Sequence[Mapping[str, str]] | None
 ) -> list[Choice]:
     """Addresses for a port, by what is taken now. Raises Fault 400, 409."""
     return (await choose_all(db, asking.network_id, [(asking, requested)]))[0]
@@ -105,7 +105,7 @@ async def choose(
 async def choose_all(
     db: Connection,
     network_id: str,
-    wishes: Sequence[tuple[Asking, Sequence[Mapping[str, str]] | None]],
+    wishes: Sequence[tuple[AddressRequest, Sequence[Mapping[str, str]] | None]],
 ) -> list[list[Choice]]:
     """The same for several ports of one network, which are made together.
 
@@ -207,7 +207,7 @@ async def _macs_among(db: Connection, network_id: str, macs: set[str]) -> set[st
     return {str(mac) for mac in (await db.execute(statement)).scalars()}
 
 
-def blank(service: Service, wish: Wish) -> Row:
+def blank(service: Service, wish: PortRequest) -> Row:
     """The row of a new port of ours, without security."""
     now_us = service.now_us()
     return {
@@ -236,11 +236,11 @@ def blank(service: Service, wish: Wish) -> Row:
     }
 
 
-async def make(db: Connection, service: Service, wish: Wish) -> tuple[Row, list[Choice]]:
+async def make(db: Connection, service: Service, wish: PortRequest) -> tuple[Row, list[Choice]]:
     """A port of ours with its addresses. Raises Fault 409 when there are none left."""
     row = blank(service, wish)
     row["mac_address"] = await mac_for(db, service, wish.network_id)
-    asking = Asking(wish.network_id, row["mac_address"], wish.owner)
+    asking = AddressRequest(wish.network_id, row["mac_address"], wish.owner)
     choices = await choose(db, asking, wish.fixed_ips)
     await rows.insert(db, TABLE, row)
     await rows.insert_all(db, ADDRESSES, address_rows(row["id"], choices))

@@ -40,7 +40,7 @@ TABLES: Mapping[str, sa.Table] = {
 
 async def limits_of(db: Connection, project_id: str) -> dict[str, int]:
     """Limits of a project."""
-    found = await rows.among(db, LIMITS, "project_id", [project_id])
+    found = await rows.filter_in(db, LIMITS, "project_id", [project_id])
     return {**DEFAULTS, **{row["resource"]: row["hard_limit"] for row in found}}
 
 

@@ -12,11 +12,11 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from networkd.db import networks, ports
-from networkd.db.ports import GATEWAY, INTERFACE, Wish
+from networkd.db.ports import GATEWAY, INTERFACE, PortRequest
 from networkd.fault import NetworkFault, absent, bad, in_use
 from networkd.hostsync import agent_scheduler
 from networkd.hostsync.invalidation import changing
-from networkd.ipam.addresses import Asking, Choice, overlap
+from networkd.ipam.addresses import AddressRequest, Choice, overlap
 from networkd.service import Service
 from networkd.states import PortEvent
 from networkd.tables import network, port, router
@@ -27,7 +27,7 @@ SUBNETS = network.subnet
 ROUTES_MAX = 30
 
 
-class Leg(NamedTuple):
+class RouterInterface(NamedTuple):
     """A port of a router, its addresses, and their subnets."""
 
     port: Row
@@ -46,10 +46,10 @@ async def get(db: Connection, router_id: str) -> Row:
 async def subnet_rows(db: Connection, names: set[str]) -> dict[str, Row]:
     """Subnets by id."""
     statement = sa.select(SUBNETS).where(SUBNETS.c.id.in_(names))
-    return {row["id"]: row for row in await rows.rows(db, statement)}
+    return {row["id"]: row for row in await rows.fetch_all(db, statement)}
 
 
-async def legs(db: Connection, router_id: str, *owners: str) -> list[Leg]:
+async def legs(db: Connection, router_id: str, *owners: str) -> list[RouterInterface]:
     """The ports of a router, of some owners (inner ones and the gateway by default)."""
     table = port.port
     statement = (
@@ -59,12 +59,12 @@ async def legs(db: Connection, router_id: str, *owners: str) -> list[Leg]:
         )
         .order_by(table.c.created_us, table.c.id)
     )
-    found = await rows.rows(db, statement)
+    found = await rows.fetch_all(db, statement)
     held = await ports.addresses_of(db, [row["id"] for row in found])
     names = {choice.subnet_id for choices in held.values() for choice in choices}
     subnets = await subnet_rows(db, names)
     return [
-        Leg(
+        RouterInterface(
             row,
             held.get(row["id"], []),
             [subnets[one.subnet_id] for one in held.get(row["id"], [])],
@@ -114,7 +114,7 @@ async def set_gateway(
         await rows.update(db, TABLE, row["id"], {"enable_snat": snat})
         return
     await clear_gateway(db, row)
-    wish = Wish(name, GATEWAY, row["id"], "", wanted or None, row["host"])
+    wish = PortRequest(name, GATEWAY, row["id"], "", wanted or None, row["host"])
     made, choices = await ports.make(db, service, wish)
     await check_overlap(db, row["id"], await _subnets_of(db, choices), but=made["id"])
     columns = {"gateway_port_id": made["id"], "gateway_network_id": name, "enable_snat": snat}
@@ -130,7 +130,9 @@ async def _subnets_of(db: Connection, choices: Sequence[Choice]) -> list[Row]:
 async def _move_gateway(db: Connection, row: Row, wanted: Sequence[Mapping[str, str]]) -> None:
     held = await ports.get(db, row["gateway_port_id"])
     own = (await ports.addresses_of(db, [held["id"]])).get(held["id"], [])
-    asking = Asking(held["network_id"], held["mac_address"], GATEWAY, tuple(own), held["id"])
+    asking = AddressRequest(
+        held["network_id"], held["mac_address"], GATEWAY, tuple(own), held["id"]
+    )
     chosen = await ports.choose(db, asking, wanted)
     await ports.put_addresses(db, held["id"], chosen)
 
@@ -138,13 +140,15 @@ async def _move_gateway(db: Connection, row: Row, wanted: Sequence[Mapping[str, 
 async def address_gateways(db: Connection, subnet: Row) -> None:
     """Gateways that have no address of a new subnet's version get one there: an external network may get its first subnet late."""
     table = port.port
-    gateways = await rows.matching(db, table, network_id=subnet["network_id"], device_owner=GATEWAY)
+    gateways = await rows.filter_by(
+        db, table, network_id=subnet["network_id"], device_owner=GATEWAY
+    )
     held = await ports.addresses_of(db, [one["id"] for one in gateways])
     for one in sorted(gateways, key=lambda row: str(row["id"])):
         own = held.get(one["id"], [])
         if any(ipaddress.ip_address(it.address).version == subnet["ip_version"] for it in own):
             continue
-        asking = Asking(subnet["network_id"], one["mac_address"], GATEWAY, tuple(own))
+        asking = AddressRequest(subnet["network_id"], one["mac_address"], GATEWAY, tuple(own))
         kept = [{"subnet_id": it.subnet_id, "ip_address": it.address} for it in own]
         chosen = await ports.choose(db, asking, [*kept, {"subnet_id": subnet["id"]}])
         await ports.put_addresses(db, one["id"], chosen)
@@ -188,13 +192,15 @@ async def add_subnet(db: Connection, service: Service, row: Row, subnet: Row) ->
             kept = [
                 {"subnet_id": one.subnet_id, "ip_address": one.address} for one in leg.addresses
             ]
-            asking = Asking(
+            asking = AddressRequest(
                 subnet["network_id"], leg.port["mac_address"], INTERFACE, tuple(leg.addresses)
             )
             choices = await ports.choose(db, asking, kept + wanted)
             await ports.put_addresses(db, leg.port["id"], choices)
             return leg.port
-    wish = Wish(subnet["network_id"], INTERFACE, row["id"], row["project_id"], wanted, row["host"])
+    wish = PortRequest(
+        subnet["network_id"], INTERFACE, row["id"], row["project_id"], wanted, row["host"]
+    )
     made, _ = await ports.make(db, service, wish)
     await agent_scheduler.schedule_router(db, service, row["id"])
     return made
@@ -230,7 +236,7 @@ async def add_port(db: Connection, service: Service, row: Row, given: Row) -> li
     return [choice.subnet_id for choice in choices]
 
 
-async def remove_subnet(db: Connection, row: Row, leg: Leg, subnet_id: str) -> None:
+async def remove_subnet(db: Connection, row: Row, leg: RouterInterface, subnet_id: str) -> None:
     """Take a subnet from a leg, and the leg with its last one. Raises Fault 409 for what needs it."""
     await check_removable(db, row, leg, {subnet_id})
     rest = [choice for choice in leg.addresses if choice.subnet_id != subnet_id]
@@ -240,7 +246,9 @@ async def remove_subnet(db: Connection, row: Row, leg: Leg, subnet_id: str) -> N
         await ports.drop(db, leg.port["id"])
 
 
-async def check_removable(db: Connection, row: Row, leg: Leg, subnet_ids: set[str]) -> None:
+async def check_removable(
+    db: Connection, row: Row, leg: RouterInterface, subnet_ids: set[str]
+) -> None:
     """Raise Fault 409 when floating addresses or extra routes need some subnets of a leg."""
     nets = [ipaddress.ip_network(one["cidr"]) for one in leg.subnets if one["id"] in subnet_ids]
     for route in row["routes"]:
@@ -250,7 +258,7 @@ async def check_removable(db: Connection, row: Row, leg: Leg, subnet_ids: set[st
                 f"Router interface for subnet {min(subnet_ids)} on router {row['id']} cannot be deleted, as it"
                 " is required by one or more routes.",
             )
-    inner = await rows.rows(db, sa.select(FLOATING).where(FLOATING.c.router_id == row["id"]))
+    inner = await rows.fetch_all(db, sa.select(FLOATING).where(FLOATING.c.router_id == row["id"]))
     fixed = [one["fixed_ip_address"] for one in inner if one["fixed_ip_address"]]
     fixed += await _forwarded(db, row["id"])
     if any(ipaddress.ip_address(text) in net for text in fixed for net in nets):

@@ -94,6 +94,6 @@ async def ensure_default(db: Connection, service: Service, project_id: str) -> s
 async def rules_of(db: Connection, group_ids: Sequence[str]) -> dict[str, list[Row]]:
     """The rules of some groups, oldest first."""
     found: dict[str, list[Row]] = {name: [] for name in group_ids}
-    for row in await rows.among(db, RULES, "security_group_id", group_ids, "created_us", "id"):
+    for row in await rows.filter_in(db, RULES, "security_group_id", group_ids, "created_us", "id"):
         found[row["security_group_id"]].append(row)
     return found

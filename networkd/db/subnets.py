@@ -188,7 +188,7 @@ async def add_own_addresses(db: Connection, service: Service, row: Row) -> None:
     statement = sa.select(table).where(
         table.c.network_id == row["network_id"], table.c.device_owner.not_in(ports.OF_ROUTERS)
     )
-    found = await rows.rows(db, statement)
+    found = await rows.fetch_all(db, statement)
     held = await ports.addresses_of(db, [one["id"] for one in found])
     added: list[Row] = []
     for one in found:
@@ -218,7 +218,7 @@ async def pool_of(db: Connection, given: Mapping[str, Any], version: int) -> Row
     if given.get("use_default_subnetpool"):
         if name or given.get("cidr"):
             raise bad("subnetpool_id and use_default_subnetpool cannot both be specified")
-        found = await rows.matching(db, POOLS, is_default=True, ip_version=version)
+        found = await rows.filter_by(db, POOLS, is_default=True, ip_version=version)
         if not found:
             raise bad(f"No default subnetpool found for IPv{version}")
         return found[0]
@@ -236,7 +236,7 @@ async def pool_of(db: Connection, given: Mapping[str, Any], version: int) -> Row
 
 async def nets_of(db: Connection, pool_id: str) -> list[Row]:
     """The subnets that were cut from a pool."""
-    return await rows.matching(db, TABLE, subnetpool_id=pool_id)
+    return await rows.filter_by(db, TABLE, subnetpool_id=pool_id)
 
 
 async def cut_from(db: Connection, pool: Row, given: Mapping[str, Any]) -> str:

@@ -15,9 +15,9 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from networkd.db import ports
-from networkd.db.ports import DHCP, Wish
+from networkd.db.ports import DHCP, PortRequest
 from networkd.ipam import quarantine
-from networkd.ipam.addresses import Asking
+from networkd.ipam.addresses import AddressRequest
 from networkd.service import ALIVE_US, Service
 from networkd.states import PortEvent
 from networkd.tables import host, network, port, router
@@ -86,7 +86,7 @@ async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among
         PORTS.c.device_owner == DHCP,
         _on(PORTS.c.host, among),
     )
-    present = await rows.rows(db, statement)
+    present = await rows.fetch_all(db, statement)
     for row in present:
         if row["host"] not in hosts:
             await ports.drop(db, row["id"])
@@ -94,7 +94,7 @@ async def refresh_dhcp(db: Connection, service: Service, network_id: str, *among
     for name in sorted(hosts - {row["host"] for row in present}):
         project_id = await _owner(db, network_id)
         device_id = f"dhcp-{name}-{network_id}"
-        wish = Wish(network_id, DHCP, device_id, project_id, wanted, name)
+        wish = PortRequest(network_id, DHCP, device_id, project_id, wanted, name)
         await ports.make(db, service, wish)
 
 
@@ -113,7 +113,9 @@ async def _follow_subnets(
         return
     wishes = [
         (
-            Asking(row["network_id"], row["mac_address"], DHCP, tuple(held.get(row["id"], ()))),
+            AddressRequest(
+                row["network_id"], row["mac_address"], DHCP, tuple(held.get(row["id"], ()))
+            ),
             wanted,
         )
         for row in changing
@@ -136,11 +138,11 @@ async def routing_hosts(db: Connection, service: Service) -> list[str]:
     API's own is the one that people are on.
     """
     closed = {
-        row["host"] for row in await rows.matching(db, AGENTS, kind=L3_AGENT, admin_state_up=False)
+        row["host"] for row in await rows.filter_by(db, AGENTS, kind=L3_AGENT, admin_state_up=False)
     }
     found = {
         str(row["host"]): 0 if row["physical"] else 1 if row["host"] == service.node else 2
-        for row in await rows.rows(db, sa.select(HOSTS))
+        for row in await rows.fetch_all(db, sa.select(HOSTS))
         if alive(service, row) and row["host"] not in closed
     }
     counts: dict[str, int] = {}
@@ -178,10 +180,10 @@ async def lost_routers(db: Connection, service: Service) -> list[Row]:
 
     When the API or its database was away, all hosts were silent: whoever is heard first is the only one that seems alive.
     """
-    every = await rows.rows(db, sa.select(HOSTS))
+    every = await rows.fetch_all(db, sa.select(HOSTS))
     lasting_us = service.now_us() - ALIVE_US
     heard = any(alive(service, row) and row["started_us"] < lasting_us for row in every)
     living = {row["host"] for row in every if alive(service, row) or not heard}
     has_leg = sa.exists().where(PORTS.c.device_id == ROUTERS.c.id)
     statement = sa.select(ROUTERS).where(ROUTERS.c.host.not_in(living), has_leg)
-    return await rows.rows(db, statement.order_by(ROUTERS.c.id))
+    return await rows.fetch_all(db, statement.order_by(ROUTERS.c.id))

@@ -28,10 +28,10 @@ GAP_US = 10_000_000  # after so long without one, a host has not been heard all 
 
 async def _by_id(db: Connection, table: sa.Table, *where: sa.ColumnElement[bool]) -> dict[str, Row]:
     statement = sa.select(table).where(*where).order_by(table.c.id)
-    return {row["id"]: row for row in await rows.rows(db, statement)}
+    return {row["id"]: row for row in await rows.fetch_all(db, statement)}
 
 
-class Look(NamedTuple):
+class HostSnapshot(NamedTuple):
     """What a host should have as of a change, and the ids of what that is made of: when none of them changes, it stays so.
 
     `held`: what it was told to have before (`networkd.hostsync.sent_state`).
@@ -43,7 +43,7 @@ class Look(NamedTuple):
     held: frozenset[str]
 
 
-async def look(db: Connection, service: Service, name: str) -> Look:
+async def look(db: Connection, service: Service, name: str) -> HostSnapshot:
     """All that a host should have now.
 
     Of a network that is everything on it, of a router everything that leads through it, of a group its rules or its members' addresses.
@@ -78,7 +78,7 @@ async def look(db: Connection, service: Service, name: str) -> Look:
     named = {rule["remote_address_group_id"] for found in rules.values() for rule in found} - {None}
     table = security_group.address_group
     address_groups = await _by_id(db, table, table.c.id.in_(named))
-    floating = await rows.rows(
+    floating = await rows.fetch_all(
         db, sa.select(router.floatingip).where(router.floatingip.c.router_id.in_(list(routers)))
     )
     lists = await _members(db, remote)
@@ -100,14 +100,15 @@ async def look(db: Connection, service: Service, name: str) -> Look:
             address_groups=address_groups,
             members=lists,
             tunnels={
-                row["host"]: row["tunnel_address"] for row in await rows.rows(db, sa.select(HOSTS))
+                row["host"]: row["tunnel_address"]
+                for row in await rows.fetch_all(db, sa.select(HOSTS))
             },
             held=has,
             keepers=await sent_state.keepers(db),
         ),
     )
     things = frozenset({name, *network_ids, *routers, *own, *remote, *named})
-    return Look(state, things, await service.changes.last(db), has)
+    return HostSnapshot(state, things, await service.changes.last(db), has)
 
 
 async def _forwardings(db: Connection, floating: list[Row]) -> list[Row]:
@@ -120,7 +121,7 @@ async def _forwardings(db: Connection, floating: list[Row]) -> list[Row]:
             "outside": outside[row["floatingip_id"]]["floating_ip_address"],
             "router_id": outside[row["floatingip_id"]]["router_id"],
         }
-        for row in await rows.rows(db, statement)
+        for row in await rows.fetch_all(db, statement)
     ]
 
 
@@ -177,7 +178,7 @@ def _columns(report: HostReport, now_us: int) -> Row:
 
 async def is_news(db: Connection, service: Service, name: str, report: HostReport) -> bool:
     """Whether a report must be written down: it tells something new, the last one is old, or a router needs a host."""
-    before = await rows.first(db, sa.select(HOSTS).where(HOSTS.c.host == name))
+    before = await rows.fetch_one(db, sa.select(HOSTS).where(HOSTS.c.host == name))
     now_us = service.now_us()
     if before is None or now_us - before["seen_us"] >= REPORT_US:
         return True
@@ -188,7 +189,7 @@ async def is_news(db: Connection, service: Service, name: str, report: HostRepor
 async def record(db: Connection, service: Service, name: str, report: HostReport) -> bool:
     """Take a report in: ports and routers are up or down by it. True when other hosts may be concerned."""
     now_us = service.now_us()
-    before = await rows.first(db, sa.select(HOSTS).where(HOSTS.c.host == name))
+    before = await rows.fetch_one(db, sa.select(HOSTS).where(HOSTS.c.host == name))
     columns = _columns(report, now_us)
     if before is None:
         await rows.insert(db, HOSTS, {"host": name, **columns, "started_us": now_us})
@@ -216,7 +217,7 @@ async def record(db: Connection, service: Service, name: str, report: HostReport
 
 async def _add_agents(db: Connection, service: Service, name: str) -> None:
     """Those that are not there: a host is new, or somebody has had one of its agents forgotten."""
-    held = {row["kind"] for row in await rows.matching(db, host.agent, host=name)}
+    held = {row["kind"] for row in await rows.filter_by(db, host.agent, host=name)}
     for kind in [one for one in agent_scheduler.KINDS if one not in held]:
         row = {
             "id": service.new_id(),
@@ -242,18 +243,18 @@ async def _move_lost(db: Connection, service: Service) -> bool:
 
 async def _set_statuses(db: Connection, service: Service, name: str, report: HostReport) -> None:
     table = router.router
-    own = await rows.rows(db, sa.select(table).where(table.c.host == name))
+    own = await rows.fetch_all(db, sa.select(table).where(table.c.host == name))
     for row in own:
         up = row["id"] in report.routers
         if row["up"] != up:
             await rows.update(db, table, row["id"], {"up": up})
     lasting = {row["id"] for row in own if row["id"] in report.routers}
-    for row in await rows.rows(db, sa.select(PORTS).where(PORTS.c.host == name)):
+    for row in await rows.fetch_all(db, sa.select(PORTS).where(PORTS.c.host == name)):
         known = service.told.may_know(name, report.version, row["id"])
         wired = known and _wired(row, report, lasting)
         event = (PortEvent.WIRED if wired else PortEvent.UNWIRED).value
         if row["status"] in event.sources:
-            await rows.move(db, PORTS, row["id"], event, {})
+            await rows.transition(db, PORTS, row["id"], event, {})
 
 
 def _wired(row: Row, report: HostReport, routers: set[str]) -> bool:
@@ -268,7 +269,7 @@ def _wired(row: Row, report: HostReport, routers: set[str]) -> bool:
 
 async def agents(db: Connection, service: Service) -> list[dict[str, Any]]:
     """All agents with the row of their host under `_host`."""
-    hosts = {row["host"]: row for row in await rows.rows(db, sa.select(HOSTS))}
+    hosts = {row["host"]: row for row in await rows.fetch_all(db, sa.select(HOSTS))}
     statement = sa.select(host.agent).order_by(host.agent.c.id)
     return [
         {
@@ -276,6 +277,6 @@ async def agents(db: Connection, service: Service) -> list[dict[str, Any]]:
             "_host": hosts[row["host"]],
             "_alive": agent_scheduler.alive(service, hosts[row["host"]]),
         }
-        for row in await rows.rows(db, statement)
+        for row in await rows.fetch_all(db, statement)
         if row["host"] in hosts
     ]

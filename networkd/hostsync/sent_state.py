@@ -13,7 +13,7 @@ import sqlalchemy as sa
 from core.sql import rows
 from core.sql.database import Connection
 from networkd.contract import HostReport
-from networkd.hostsync.sent_versions import Told
+from networkd.hostsync.sent_versions import SentVersions
 from networkd.tables import host, port, router
 
 TABLE = host.told
@@ -56,7 +56,7 @@ async def remember(db: Connection, name: str, things: Collection[str]) -> None:
     await rows.insert_all(db, TABLE, [{"host": name, "thing_id": one} for one in fresh])
 
 
-async def forget(db: Connection, told: Told, name: str, report: HostReport) -> None:
+async def forget(db: Connection, told: SentVersions, name: str, report: HostReport) -> None:
     """What is gone from a host that has done the last that it was told."""
     wanted = told.last(name, report.version)
     if wanted is None:

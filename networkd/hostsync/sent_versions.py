@@ -21,7 +21,7 @@ class Version(NamedTuple):
     number: int
 
 
-class Told:
+class SentVersions:
     """Versions by host, the last one told at the end."""
 
     def __init__(self) -> None:

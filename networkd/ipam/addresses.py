@@ -40,7 +40,7 @@ class Choice(NamedTuple):
     address: str
 
 
-class Asking(NamedTuple):
+class AddressRequest(NamedTuple):
     """The port that wants addresses. `own`: those that it has already, which it may keep; `port_id`, when it is not new."""
 
     network_id: str
@@ -179,7 +179,7 @@ def allocate(
     spaces: Sequence[Space],
     taken: Taken,
     requested: Sequence[Mapping[str, str]] | None,
-    asking: Asking,
+    asking: AddressRequest,
 ) -> list[Choice]:
     """The addresses of a port. `requested` is its `fixed_ips`; with None one address of each version is chosen.
 
@@ -192,7 +192,7 @@ def allocate(
 def allocate_all(
     spaces: Sequence[Space],
     taken: Taken,
-    wishes: Iterable[tuple[Asking, Sequence[Mapping[str, str]] | None]],
+    wishes: Iterable[tuple[AddressRequest, Sequence[Mapping[str, str]] | None]],
 ) -> list[list[Choice]]:
     """The addresses of several ports that are made together; see `allocate`."""
     used = {space.id: set(taken.get(space.id, ())) for space in spaces}
@@ -203,7 +203,7 @@ def _allocated(
     spaces: Sequence[Space],
     used: dict[str, set[int]],
     requested: Sequence[Mapping[str, str]] | None,
-    asking: Asking,
+    asking: AddressRequest,
 ) -> list[Choice]:
     for choice in asking.own:
         used.get(choice.subnet_id, set()).discard(number(choice.address))
@@ -222,7 +222,9 @@ def _allocated(
     return chosen
 
 
-def _automatic(spaces: Sequence[Space], used: dict[str, set[int]], asking: Asking) -> list[Choice]:
+def _automatic(
+    spaces: Sequence[Space], used: dict[str, set[int]], asking: AddressRequest
+) -> list[Choice]:
     chosen = []
     for version in (4, 6):
         fitting = [
@@ -239,7 +241,9 @@ def _automatic(spaces: Sequence[Space], used: dict[str, set[int]], asking: Askin
     return chosen
 
 
-def _from_pools(fitting: Sequence[Space], used: dict[str, set[int]], asking: Asking) -> Choice:
+def _from_pools(
+    fitting: Sequence[Space], used: dict[str, set[int]], asking: AddressRequest
+) -> Choice:
     for space in fitting:
         for own in asking.own:
             value = number(own.address)
@@ -259,7 +263,7 @@ def _requested(
     spaces: Sequence[Space],
     used: dict[str, set[int]],
     item: Mapping[str, str],
-    asking: Asking,
+    asking: AddressRequest,
 ) -> Choice:
     text = item.get("ip_address")
     if "subnet_id" in item:
@@ -286,7 +290,7 @@ def _requested(
     return _from_pools([found], used, asking)
 
 
-def _explicit(space: Space, used: dict[str, set[int]], text: str, asking: Asking) -> Choice:
+def _explicit(space: Space, used: dict[str, set[int]], text: str, asking: AddressRequest) -> Choice:
     address: Ip = ipaddress.ip_address(text)
     if address not in space.net or not is_host(space.net, int(address)):
         raise bad(
@@ -301,7 +305,7 @@ def _explicit(space: Space, used: dict[str, set[int]], text: str, asking: Asking
     return _take(space, used, int(address), asking)
 
 
-def _take(space: Space, used: dict[str, set[int]], value: int, asking: Asking) -> Choice:
+def _take(space: Space, used: dict[str, set[int]], value: int, asking: AddressRequest) -> Choice:
     text = written(value, space.net)
     if value in used[space.id]:
         raise in_use(

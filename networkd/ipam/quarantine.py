@@ -14,8 +14,8 @@ import sqlalchemy as sa
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
-from networkd.contract import HostReport, Kept
-from networkd.hostsync.sent_versions import Told
+from networkd.contract import HostReport, RetainedPort
+from networkd.hostsync.sent_versions import SentVersions
 from networkd.ipam.addresses import Space, number
 from networkd.tables import host, network, port, router
 
@@ -56,7 +56,7 @@ async def add_floating(db: Connection, *which: Condition) -> None:
 
 
 async def _add(db: Connection, leaving: sa.Select[Any]) -> None:
-    if not (found := await rows.rows(db, leaving)):
+    if not (found := await rows.fetch_all(db, leaving)):
         return
     last = (await db.execute(sa.select(sa.func.max(host.change.c.number)))).scalar()
     key = sa.tuple_(TABLE.c.subnet_id, TABLE.c.address, TABLE.c.host)
@@ -70,7 +70,7 @@ async def lift(db: Connection, holder: Row) -> None:
     await rows.delete(db, TABLE, TABLE.c.port_id == holder["id"], TABLE.c.host == holder["host"])
 
 
-async def hold(db: Connection, name: str, kept: Mapping[str, Kept]) -> None:
+async def hold(db: Connection, name: str, kept: Mapping[str, RetainedPort]) -> None:
     """A host has ports of which nobody knows: so are their addresses used, unless somebody has got them already."""
     wanted = {
         (one.subnet_id, one.address): port_id
@@ -114,7 +114,7 @@ async def among(
     return found
 
 
-async def release(db: Connection, told: Told, name: str, report: HostReport) -> None:
+async def release(db: Connection, told: SentVersions, name: str, report: HostReport) -> None:
     """Free what a host has taken away: it has done what it was told since, and has no port wired that is gone from it."""
     done = TABLE.c.number < told.number(name, report.version)
     found = sa.select(TABLE.c.port_id).where(TABLE.c.host == name, done)

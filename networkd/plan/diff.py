@@ -33,7 +33,7 @@ from networkd.plan.step import (
 TABLES = "rs_"  # how the names of our tables begin
 
 
-class Seen(msgspec.Struct, frozen=True):
+class ObservedNamespace(msgspec.Struct, frozen=True):
     """What a namespace has. `tables`: the digest of each table of ours, empty when its rules are not known; `loaded`: those that are."""
 
     links: dict[str, Link] = {}
@@ -45,7 +45,7 @@ class Seen(msgspec.Struct, frozen=True):
     loaded: tuple[Table, ...] = ()
 
 
-NOTHING = Seen(links={"lo": Link("lo", "", 65_536, up=False)})
+NOTHING = ObservedNamespace(links={"lo": Link("lo", "", 65_536, up=False)})
 
 
 def is_ours(name: str, space: str, host_space: str) -> bool:
@@ -66,7 +66,7 @@ def _tunnel(link: Link) -> tuple[object, ...]:
     return link.number, link.local, link.port, link.device
 
 
-def _links(wanted: Space, seen: Seen, host_space: str) -> Iterator[Step]:
+def _links(wanted: Space, seen: ObservedNamespace, host_space: str) -> Iterator[Step]:
     for name, link in sorted(seen.links.items()):
         if name not in wanted.links and is_ours(name, wanted.name, host_space):
             yield RemoveLink(wanted.name, name, wanted.owner)
@@ -74,7 +74,7 @@ def _links(wanted: Space, seen: Seen, host_space: str) -> Iterator[Step]:
             yield RemoveLink(wanted.name, name, wanted.links[name].owner)
 
 
-def _made(wanted: Space, seen: Seen) -> Iterator[Step]:
+def _made(wanted: Space, seen: ObservedNamespace) -> Iterator[Step]:
     for name, link in wanted.links.items():
         made_here = link.kind != "veth" or link.peer
         if made_here and (name not in seen.links or not alike(link, seen.links[name])):
@@ -94,7 +94,7 @@ def _change(space: str, link: Link, seen: Link | None) -> SetLink | None:
     return SetLink(space, link.name, link.owner, mtu=mtu, mac=mac, master=master, up=up)
 
 
-def _changes(wanted: Space, seen: Seen) -> Iterator[Step]:
+def _changes(wanted: Space, seen: ObservedNamespace) -> Iterator[Step]:
     if not seen.links.get("lo", Link("lo", "", 0)).up:
         yield SetLink(wanted.name, "lo", wanted.owner, up=True)
     for name, link in wanted.links.items():
@@ -104,7 +104,7 @@ def _changes(wanted: Space, seen: Seen) -> Iterator[Step]:
             yield change
 
 
-def clashes(wanted: Space, seen: Seen) -> dict[tuple[str, str], str]:
+def clashes(wanted: Space, seen: ObservedNamespace) -> dict[tuple[str, str], str]:
     """Addresses that the machine cannot have as well, because another interface is in their network already, and why."""
     found: dict[tuple[str, str], str] = {}
     if wanted.name != MACHINE:
@@ -128,7 +128,7 @@ def kept(address: str, link: str) -> bool:
     return link == "lo" or ip_interface(address).is_link_local
 
 
-def _addresses(wanted: Space, seen: Seen) -> Iterator[Step]:
+def _addresses(wanted: Space, seen: ObservedNamespace) -> Iterator[Step]:
     left_out = clashes(wanted, seen)
     for link in [*wanted.links, *(("lo",) if "lo" in wanted.addresses else ())]:
         owner = wanted.links[link].owner if link in wanted.links else wanted.owner
@@ -141,7 +141,7 @@ def _addresses(wanted: Space, seen: Seen) -> Iterator[Step]:
                 yield AddAddress(wanted.name, link, one, owner)
 
 
-def near(wanted: Space, seen: Seen) -> Iterator[Path]:
+def near(wanted: Space, seen: ObservedNamespace) -> Iterator[Path]:
     """The networks of addresses that are there: the kernel makes these routes with the address, and never again."""
     for link, addresses in wanted.addresses.items():
         if link in seen.links and seen.links[link].up and link in wanted.links:
@@ -160,7 +160,7 @@ def _routes(paths: Iterable[Path]) -> dict[tuple[str, int], tuple[Path, ...]]:
     return found
 
 
-def _paths(wanted: Space, seen: Seen) -> Iterator[Step]:
+def _paths(wanted: Space, seen: ObservedNamespace) -> Iterator[Step]:
     if wanted.name == MACHINE:
         return
     should, has = _routes({*wanted.paths, *near(wanted, seen)}), _routes(seen.paths)
@@ -174,7 +174,7 @@ def _paths(wanted: Space, seen: Seen) -> Iterator[Step]:
             yield SetRoute(wanted.name, paths, wanted.owner)
 
 
-def _floods(wanted: Space, seen: Seen) -> Iterator[Step]:
+def _floods(wanted: Space, seen: ObservedNamespace) -> Iterator[Step]:
     for link, should in wanted.floods.items():
         owner = wanted.links[link].owner
         has = seen.floods.get(link, frozenset())
@@ -182,7 +182,7 @@ def _floods(wanted: Space, seen: Seen) -> Iterator[Step]:
         yield from (AddFlood(wanted.name, link, one, owner) for one in sorted(should - has))
 
 
-def _rules(wanted: Space, seen: Seen) -> Iterator[Step]:
+def _rules(wanted: Space, seen: ObservedNamespace) -> Iterator[Step]:
     should = {(table.family, table.name): table for table in wanted.tables}
     changed = tuple(table for key, table in should.items() if seen.tables.get(key) != table.digest)
     stale = tuple(sorted(seen.tables.keys() - should.keys()))
@@ -195,7 +195,9 @@ def _rules(wanted: Space, seen: Seen) -> Iterator[Step]:
         yield Rules(wanted.name, changed, stale, wanted.owner, known)
 
 
-def steps(wanted: Space, seen: Seen | None, host_space: str) -> tuple[list[Step], list[Step]]:
+def steps(
+    wanted: Space, seen: ObservedNamespace | None, host_space: str
+) -> tuple[list[Step], list[Step]]:
     """What is to be done to a namespace: first its making, then, when that is done everywhere, its wiring."""
     making: list[Step] = []
     if seen is None:

@@ -8,7 +8,7 @@ TUNNEL_PORT = 4789  # RFC 7348
 TRACKED_MAX = 1 << 18  # connections that a kernel tracks, where it does not say
 
 
-class Ground(msgspec.Struct, frozen=True):
+class HostConfig(msgspec.Struct, frozen=True):
     """A host's own facts. `bridges`: physical networks that an existing bridge of the machine carries.
 
     Every other physical network ends in the machine itself, which then holds the gateway's address, and with `nat` lets guests out to the

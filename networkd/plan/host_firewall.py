@@ -13,7 +13,7 @@ from ipaddress import ip_address, ip_interface
 
 from networkd.plan import names, values
 from networkd.plan.diff import TABLES
-from networkd.plan.host_config import Ground
+from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import VXLAN, Link, Table
 from networkd.plan.port_security import one_of
 
@@ -44,7 +44,7 @@ def _set(title: str, kind: str, elements: Iterable[str]) -> str:
     return f"set {title} {{ typeof {kind}; {f'elements = {{ {content} }}; ' if content else ''}}}"
 
 
-def _tunnels(ground: Ground, tunnels: Mapping[Link, frozenset[str]]) -> list[str]:
+def _tunnels(ground: HostConfig, tunnels: Mapping[Link, frozenset[str]]) -> list[str]:
     """Sets and chain of the tunnels of this host, each with the hosts that it leads to."""
     header = HEADERS[ip_address(ground.tunnel_address).version]
     peers = {
@@ -70,14 +70,14 @@ def _tunnels(ground: Ground, tunnels: Mapping[Link, frozenset[str]]) -> list[str
     ]
 
 
-def translated(ground: Ground, addresses: Iterable[frozenset[str]]) -> frozenset[str]:
+def translated(ground: HostConfig, addresses: Iterable[frozenset[str]]) -> frozenset[str]:
     """The external networks that leave by the machine's own address, from the addresses that it has there."""
     every = (ip_interface(one) for held in addresses for one in held) if ground.nat else ()
     return frozenset(str(one.network) for one in every if one.version == 4)
 
 
 def table(
-    ground: Ground,
+    ground: HostConfig,
     links: Mapping[str, Link],
     floods: Mapping[str, frozenset[str]],
     nat: Iterable[str] = (),

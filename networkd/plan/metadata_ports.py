@@ -6,7 +6,7 @@ from networkd.contract import SERVICE, HostState
 from networkd.plan import values
 
 
-class Askers:
+class MetadataPorts:
     """Guests' ports by network and address."""
 
     def __init__(self, state: HostState) -> None:

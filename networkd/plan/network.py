@@ -7,7 +7,7 @@ from ipaddress import ip_address, ip_network
 
 from networkd.contract import Network, Port
 from networkd.plan import metadata_limits, names, values
-from networkd.plan.host_config import Ground
+from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import BRIDGE, TAP, VETH, VXLAN, Link, Path, Space
 
 METADATA = "169.254.169.254/32"
@@ -67,7 +67,7 @@ def leg(network: Network, port_id: str, owner: str, *, up: bool = True) -> Link:
     )
 
 
-def tunnel(network: Network, ground: Ground) -> tuple[Link, frozenset[str]] | None:
+def tunnel(network: Network, ground: HostConfig) -> tuple[Link, frozenset[str]] | None:
     """The VXLAN device and the hosts it floods to; None for a network that does not leave its host."""
     if network.kind != "vxlan" or not ground.tunnel_address:
         return None
@@ -88,7 +88,7 @@ def tunnel(network: Network, ground: Ground) -> tuple[Link, frozenset[str]] | No
     return link, frozenset(values.address(one) for one in network.peers) - {local}
 
 
-def outlet(network: Network, ground: Ground) -> tuple[Link, Link, frozenset[str]] | None:
+def outlet(network: Network, ground: HostConfig) -> tuple[Link, Link, frozenset[str]] | None:
     """The bridge's end of the way out, the machine's, and the addresses that the machine has there."""
     if network.kind != "flat":
         return None
@@ -119,7 +119,7 @@ def dhcp_port(network: Network) -> Port | None:
     return next((port for port in network.ports if port.id == network.dhcp_port), None)
 
 
-def service_space(network: Network, ground: Ground) -> Space | None:
+def service_space(network: Network, ground: HostConfig) -> Space | None:
     """The namespace of DHCP, name service and metadata. Raises ValueError."""
     port = dhcp_port(network)
     if port is None:

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from networkd.contract import HostState, Kept, Network, Router, is_guest
+from networkd.contract import HostState, Network, RetainedPort, Router, is_guest
 
 
 def own_part(state: HostState) -> HostState:
@@ -50,11 +50,11 @@ def with_kept(state: HostState, has: HostState) -> HostState:
     )
 
 
-def strange(found: HostState, told: HostState) -> dict[str, Kept]:
+def strange(found: HostState, told: HostState) -> dict[str, RetainedPort]:
     """Ports that a host has beside those that it was told of: of guests, and what serves them."""
     known = {port.id for one in told.networks for port in one.ports}
     return {
-        port.id: Kept(one.id, one.number, port.owner, port.device_id, port.addresses)
+        port.id: RetainedPort(one.id, one.number, port.owner, port.device_id, port.addresses)
         for one in (found.networks if found is not told else ())
         for port in one.ports
         if port.id not in known

@@ -9,7 +9,7 @@ import msgspec
 
 from networkd.contract import Network, Route, Router, RouterPort
 from networkd.plan import names, nat, reverse_path, values
-from networkd.plan.host_config import Ground
+from networkd.plan.host_config import HostConfig
 from networkd.plan.network import METADATA, leg, mtu
 from networkd.plan.plan import VETH, Link, Path, Space
 
@@ -43,7 +43,7 @@ def host_links(router: Router, networks: dict[str, Network]) -> dict[str, Link]:
     return {link.name: link for link in found}
 
 
-def _link(one: RouterPort, router: Router, network: Network, ground: Ground) -> Link:
+def _link(one: RouterPort, router: Router, network: Network, ground: HostConfig) -> Link:
     return Link(
         names.inner(one.port_id),
         VETH,
@@ -123,7 +123,7 @@ def paths(router: Router) -> Iterator[Path]:
                 yield Path(DEFAULT[version], via, device, on_link=not _near(via, router.gateway))
 
 
-def space(router: Router, networks: dict[str, Network], ground: Ground) -> Space:
+def space(router: Router, networks: dict[str, Network], ground: HostConfig) -> Space:
     """The namespace of a router. Legs of networks that are not known here are left out. Raises ValueError."""
     links: dict[str, Link] = {}
     addresses: dict[str, frozenset[str]] = {"lo": frozenset({METADATA})}

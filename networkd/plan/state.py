@@ -28,7 +28,7 @@ from networkd.plan import (
     values,
 )
 from networkd.plan import nat as translation
-from networkd.plan.host_config import Ground
+from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import MACHINE, TAP, VXLAN, Link, Listener, Plan, Service, Space, Table
 
 Thing = TypeVar("Thing", Network, Router)
@@ -39,7 +39,7 @@ WRONG = (ValueError, KeyError)
 class Draft:
     """A plan in the making."""
 
-    def __init__(self, state: HostState, ground: Ground) -> None:
+    def __init__(self, state: HostState, ground: HostConfig) -> None:
         self.state, self.ground = state, ground
         self.host = ground.host_space
         self.faults: dict[str, str] = {}
@@ -235,7 +235,9 @@ def usable(addresses: Iterable[str]) -> list[str]:
 
 
 def plan(
-    state: HostState, ground: Ground, before: Mapping[str, Network | Router] = MappingProxyType({})
+    state: HostState,
+    ground: HostConfig,
+    before: Mapping[str, Network | Router] = MappingProxyType({}),
 ) -> Plan:
     """Everything that a host should have. `before`: the networks and routers of its last plan (`Plan.things`)."""
     draft = Draft(state, ground)

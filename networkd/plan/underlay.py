@@ -10,14 +10,14 @@ from collections.abc import Mapping
 from ipaddress import ip_interface
 
 from networkd.plan import names, values
-from networkd.plan.host_config import Ground
+from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import Link
 
 OVERHEAD = {4: 50, 6: 70}  # outer IP, UDP, VXLAN, inner Ethernet
 TUNNELS = ""
 
 
-def _device(ground: Ground, addresses: Mapping[str, frozenset[str]]) -> str:
+def _device(ground: HostConfig, addresses: Mapping[str, frozenset[str]]) -> str:
     """The interface at which tunnels end."""
     own = values.address(ground.tunnel_address)
     found = (
@@ -29,7 +29,7 @@ def _device(ground: Ground, addresses: Mapping[str, frozenset[str]]) -> str:
 
 
 def mtus(
-    ground: Ground, links: Mapping[str, Link], addresses: Mapping[str, frozenset[str]]
+    ground: HostConfig, links: Mapping[str, Link], addresses: Mapping[str, frozenset[str]]
 ) -> dict[str, int]:
     """What fits, by physical network, and into tunnels under `TUNNELS`, from interfaces and addresses of the machine."""
     found: dict[str, int] = {}

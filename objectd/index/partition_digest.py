@@ -9,9 +9,9 @@ from __future__ import annotations
 
 from objectd.index import rows
 from objectd.index.interface import Index
-from objectd.index.rows import BlobRow, StatsRow, Tally
+from objectd.index.rows import BlobRow, PartitionDigest, StatsRow
 
-_NOTHING = Tally()
+_NOTHING = PartitionDigest()
 
 
 def count_piece(
@@ -23,7 +23,11 @@ def count_piece(
     key = rows.piece_tally_key(row.policy, partition, blob_fragment[-1])
     tally = _tally(index, key)
     digest = rows.fold(tally.digest, rows.piece_digest(blob_fragment[:-1]))
-    _store(index, key, Tally(tally.members + sign, tally.size + sign * row.body_bytes, digest))
+    _store(
+        index,
+        key,
+        PartitionDigest(tally.members + sign, tally.size + sign * row.body_bytes, digest),
+    )
 
 
 def count_range(
@@ -38,15 +42,15 @@ def count_range(
         tally.digest, rows.range_digest(range_id, old), rows.range_digest(range_id, new)
     )
     members = tally.members + (not new.empty) - (not old.empty)
-    _store(index, key, Tally(members, tally.size + new.held - old.held, digest))
+    _store(index, key, PartitionDigest(members, tally.size + new.held - old.held, digest))
 
 
-def _tally(index: Index, key: bytes) -> Tally:
+def _tally(index: Index, key: bytes) -> PartitionDigest:
     value = index.get(key)
     return _NOTHING if value is None else rows.unpack_tally(value)
 
 
-def _store(index: Index, key: bytes, tally: Tally) -> None:
+def _store(index: Index, key: bytes, tally: PartitionDigest) -> None:
     if tally.members:
         index.put(key, rows.pack_tally(tally))
     else:

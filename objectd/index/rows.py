@@ -22,7 +22,7 @@ from core.ballot import ZERO
 from core.errors import Corrupt
 from objectd import wire
 from objectd.index.interface import BAD_ROW
-from objectd.log.record import Place
+from objectd.log.record import LogPosition
 
 REGISTER_TABLE = b"R"
 EXPIRY_TABLE = b"E"
@@ -61,7 +61,7 @@ class RegisterRow(NamedTuple):
     size: int
     expires_s: int
     digest: bytes
-    place: Place
+    place: LogPosition
     summary_bytes: int
     meta_bytes: int
     inline_bytes: int
@@ -88,7 +88,7 @@ class RegisterRow(NamedTuple):
 class BlobRow(NamedTuple):
     """What the index keeps of a blob: its record, its body, the length of its head, what it is part of."""
 
-    place: Place
+    place: LogPosition
     head_bytes: int
     body_bytes: int
     wall_us: int
@@ -120,7 +120,7 @@ class StatsRow(NamedTuple):
         return not (self.held or self.stage)
 
 
-class Tally(NamedTuple):
+class PartitionDigest(NamedTuple):
     """A partition in short: pieces and their bytes, or ranges and their registers; and a digest of them."""
 
     members: int = 0
@@ -246,7 +246,7 @@ def unpack_register(value: bytes) -> RegisterRow:
         size,
         expires_s,
         digest,
-        Place(segment, offset, length),
+        LogPosition(segment, offset, length),
         summary_bytes,
         meta_bytes,
         inline_bytes,
@@ -304,7 +304,7 @@ def pack_blob(row: BlobRow) -> bytes:
 def unpack_blob(value: bytes) -> BlobRow:
     """The row."""
     segment, offset, length, *rest = _BLOB.unpack(without_sum(value))
-    return BlobRow(Place(segment, offset, length), *rest)
+    return BlobRow(LogPosition(segment, offset, length), *rest)
 
 
 def pack_stats(row: StatsRow) -> bytes:
@@ -317,14 +317,14 @@ def unpack_stats(value: bytes) -> StatsRow:
     return StatsRow(*_STATS.unpack(without_sum(value)))
 
 
-def pack_tally(row: Tally) -> bytes:
+def pack_tally(row: PartitionDigest) -> bytes:
     """Value of a tally."""
     return with_sum(_TALLY.pack(*row))
 
 
-def unpack_tally(value: bytes) -> Tally:
+def unpack_tally(value: bytes) -> PartitionDigest:
     """The row."""
-    return Tally(*_TALLY.unpack(without_sum(value)))
+    return PartitionDigest(*_TALLY.unpack(without_sum(value)))
 
 
 def pack_number(number: int) -> bytes:

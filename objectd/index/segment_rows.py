@@ -14,16 +14,16 @@ from objectd import wire
 from objectd.device import Device
 from objectd.index import rows
 from objectd.log import record as records
-from objectd.log.record import HEADER_BYTES, Place
+from objectd.log.record import HEADER_BYTES, LogPosition
 from objectd.log.segment_scanner import Scanned
 
 INDEX_ROWS = 2000  # looked at in one turn of the loop
 
 
-class Known(NamedTuple):
+class IndexedRecord(NamedTuple):
     """A record that the index points to: its place, kind and key in the log."""
 
-    place: Place
+    place: LogPosition
     kind: int
     key: bytes
 
@@ -36,7 +36,7 @@ class Read(NamedTuple):
     body: bytes
 
 
-async def rows_of(device: Device, segment: int) -> AsyncGenerator[Known, None]:
+async def rows_of(device: Device, segment: int) -> AsyncGenerator[IndexedRecord, None]:
     """Records of a segment that the index points to. Looks through the whole index, in steps."""
     for table in (rows.BLOB_TABLE, rows.REGISTER_TABLE):
         start, end = table, rows.after_table(table)
@@ -52,15 +52,17 @@ async def rows_of(device: Device, segment: int) -> AsyncGenerator[Known, None]:
             await asyncio.sleep(0)
 
 
-def _known(key: bytes, value: bytes) -> Known:
+def _known(key: bytes, value: bytes) -> IndexedRecord:
     if key[:1] == rows.BLOB_TABLE:
-        return Known(rows.unpack_blob(value).place, records.BLOB, key[rows.PARTITIONED_BYTES :])
+        return IndexedRecord(
+            rows.unpack_blob(value).place, records.BLOB, key[rows.PARTITIONED_BYTES :]
+        )
     row = rows.unpack_register(value)
     range_id, name = key[1 : 1 + wire.RANGE_BYTES], key[1 + wire.RANGE_BYTES :]
-    return Known(row.place, records.REGISTER, range_id + (row.name or name))
+    return IndexedRecord(row.place, records.REGISTER, range_id + (row.name or name))
 
 
-async def read_known(device: Device, known: Known) -> Read | None:
+async def read_known(device: Device, known: IndexedRecord) -> Read | None:
     """The record at its place; None when it is not there, whole and good. Raises OSError when the disk has failed."""
     place = known.place
     try:
@@ -81,7 +83,7 @@ async def read_known(device: Device, known: Known) -> Read | None:
     return Read(Scanned(place, header, key, head), raw, body)
 
 
-def mark(device: Device, known: Known) -> None:
+def mark(device: Device, known: IndexedRecord) -> None:
     """What the index knows of a place is not there: take it out of service."""
     header = records.RecordHeader(known.kind, len(known.key), 0, 0, 0, b"")
     device.damage.record(Scanned(known.place, header, known.key, b"", intact=False))

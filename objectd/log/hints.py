@@ -21,7 +21,7 @@ from core.errors import Corrupt
 from core.limits import MIB
 from objectd.index import rows
 from objectd.log import record as records
-from objectd.log.record import HEADER_BYTES, Place
+from objectd.log.record import HEADER_BYTES, LogPosition
 from objectd.log.segment_scanner import Scanned
 from objectd.log.writer import DIRECTORY, Log
 
@@ -72,7 +72,7 @@ def _entries(data: bytes, number: int, count: int) -> Iterator[Hinted]:
         at += prefix_bytes
         header = records.decode_header(prefix)
         key_end = HEADER_BYTES + header.key_bytes
-        place = Place(number, offset, header.total)
+        place = LogPosition(number, offset, header.total)
         scanned = Scanned(place, header, prefix[HEADER_BYTES:key_end], prefix[key_end:])
         if front_bytes == IN_LOG:
             yield scanned, None

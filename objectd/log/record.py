@@ -81,7 +81,7 @@ class RecordHeader(NamedTuple):
         return HEADER_BYTES + self.key_bytes + self.head_bytes + self.body_bytes
 
 
-class Place(NamedTuple):
+class LogPosition(NamedTuple):
     """Where a record begins in the log, and its length in bytes."""
 
     segment: int
@@ -141,12 +141,12 @@ def is_register_head(head: bytes) -> bool:
 _LIMIT = struct.Struct("<IQ")
 
 
-def encode_drop_limit(limit: Place) -> bytes:
+def encode_drop_limit(limit: LogPosition) -> bytes:
     """Key of a DROP record that was written again later: it concerns only what lay before `limit`."""
     return _LIMIT.pack(limit.segment, limit.offset)
 
 
-def drop_limit(key: bytes) -> Place | None:
+def drop_limit(key: bytes) -> LogPosition | None:
     """Limit in the key of a DROP record, or behind the range in that of a FORGET record.
 
     None when it is the record's own place.
@@ -154,7 +154,7 @@ def drop_limit(key: bytes) -> Place | None:
     if not key:
         return None
     segment, offset = _LIMIT.unpack(key)
-    return Place(segment, offset, 0)
+    return LogPosition(segment, offset, 0)
 
 
 def pieces_of(kind: int, head: bytes) -> list[bytes]:

@@ -14,7 +14,7 @@ from core.checksummed_json import with_sum, without_sum
 from core.env import Disk
 from core.errors import Corrupt
 from core.reserved_space import NO_ROOM
-from objectd.log.record import Place
+from objectd.log.record import LogPosition
 from objectd.log.segment_scanner import read_beside
 
 PATH = "log/segments"
@@ -46,7 +46,7 @@ def write_list(disk: Disk, sizes: Mapping[int, int], active: int) -> bool:
     return True
 
 
-def lost_places(disk: Disk, sizes: Mapping[int, int]) -> list[Place]:
+def lost_places(disk: Disk, sizes: Mapping[int, int]) -> list[LogPosition]:
     """What is missing of a log whose segments have so many bytes. Of a list that is damaged: a place in segment 0, which there never is."""
     try:
         data = read_beside(disk, PATH)
@@ -54,9 +54,9 @@ def lost_places(disk: Disk, sizes: Mapping[int, int]) -> list[Place]:
             return []
         told = msgspec.json.decode(without_sum(data, PATH), type=SegmentList)
     except (Corrupt, msgspec.MsgspecError):
-        return [Place(0, 0, 0)]
+        return [LogPosition(0, 0, 0)]
     sealed_since = range(told.active, max(sizes)) if told.active else ()
     least = dict.fromkeys([*told.segments, *sealed_since], 1)
     least.update(zip(told.segments, told.sizes, strict=False))
     found = ((number, sizes.get(number, 0), size) for number, size in sorted(least.items()))
-    return [Place(number, has, size - has) for number, has, size in found if has < size]
+    return [LogPosition(number, has, size - has) for number, has, size in found if has < size]

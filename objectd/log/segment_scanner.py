@@ -18,7 +18,7 @@ from core.env import Disk, File
 from core.errors import Corrupt
 from objectd.log import record as records
 from objectd.log.bit_repair import mended_prefix
-from objectd.log.record import HEADER_BYTES, Place, RecordHeader, piece_bytes
+from objectd.log.record import HEADER_BYTES, LogPosition, RecordHeader, piece_bytes
 
 log = logging.getLogger("ringstack.objectd")
 
@@ -37,7 +37,7 @@ class Scanned(NamedTuple):
     Header, key and head are right all the same; `flipped` says that no more than one bit of them was wrong.
     """
 
-    place: Place
+    place: LogPosition
     header: RecordHeader
     key: bytes
     head: bytes
@@ -45,7 +45,7 @@ class Scanned(NamedTuple):
     flipped: bool = False
 
 
-Lost = Callable[[Place], None]
+Lost = Callable[[LogPosition], None]
 
 
 class Readable:
@@ -142,7 +142,7 @@ class Walk:
                 if len(window) - relative < need:
                     window, window_start, relative = file.read_now(offset, need), offset, 0
                 key, head = records.check_prefix(window[relative : relative + need], header)
-                met = Scanned(Place(self._segment, offset, header.total), header, key, head)
+                met = Scanned(LogPosition(self._segment, offset, header.total), header, key, head)
             except Corrupt as error:
                 found = self._mended(offset)
                 if found is None:
@@ -193,7 +193,7 @@ class Walk:
         header, prefix = found
         log.error("%s: a bit of a record was flipped", where)
         end = HEADER_BYTES + header.key_bytes
-        place = Place(self._segment, offset, header.total)
+        place = LogPosition(self._segment, offset, header.total)
         return Scanned(place, header, prefix[HEADER_BYTES:end], prefix[end:], False, True)
 
     def _list_of_blobs(self, offset: int, length: int | None) -> Scanned | None:
@@ -208,7 +208,7 @@ class Walk:
             return None
         log.error("segment %d, byte %d: a list of blobs is damaged", self._segment, offset)
         head = self._file.read_now(offset + HEADER_BYTES, header.head_bytes)
-        return Scanned(Place(self._segment, offset, length), header, b"", head, False, True)
+        return Scanned(LogPosition(self._segment, offset, length), header, b"", head, False, True)
 
     def _behind(self, offset: int, error: Corrupt) -> int:
         """Where the next record begins behind one that is lost. Raises Corrupt when nothing certain follows."""
@@ -223,7 +223,7 @@ class Walk:
         where = f"segment {self._segment} is damaged at byte {offset}"
         if following is None or following > size or self._lost is None:
             raise Corrupt("DamagedLog", f"{where}: {error.message}")
-        self._lost(Place(self._segment, offset, following - offset))
+        self._lost(LogPosition(self._segment, offset, following - offset))
         return following
 
     def _after_mark(self, offset: int) -> int | None:

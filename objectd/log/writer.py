@@ -22,7 +22,7 @@ from core.errors import Corrupt
 from core.reserved_space import NO_ROOM
 from objectd.log import record as records
 from objectd.log.bit_repair import is_flipped_body
-from objectd.log.record import Place
+from objectd.log.record import LogPosition
 from objectd.log.segment_scanner import (
     ONE_GROUP_BYTES_MAX,
     SCAN_BYTES,
@@ -38,7 +38,7 @@ DIRECTORY = "log"
 GAP_BYTES = 32  # of zeros; a sector has more
 
 
-Done = Callable[[Place | OSError], None]
+Done = Callable[[LogPosition | OSError], None]
 
 
 class _Waiting(NamedTuple):
@@ -180,7 +180,7 @@ class Log:
         segment = self.active
         offset += records.mark_bytes(len(group))
         for waiting in group:
-            waiting.done(Place(segment, offset, waiting.length))
+            waiting.done(LogPosition(segment, offset, waiting.length))
             offset += waiting.length
 
     def _refuse(self, file: File, offset: int, group: list[_Waiting], error: OSError) -> None:
@@ -233,7 +233,7 @@ class Log:
             self._open_group = False
             self.append(b"", (), self._group_closed)
 
-    def _group_closed(self, result: Place | OSError) -> None:
+    def _group_closed(self, result: LogPosition | OSError) -> None:
         self._open_group |= isinstance(result, OSError)
 
     def roll(self) -> None:
@@ -376,7 +376,7 @@ class Log:
         file = Readable(self._file(segment))
         return Walk(file, segment, self._log_key, verify_bodies=True).records(offset)
 
-    def read_record(self, place: Place) -> bytes:
+    def read_record(self, place: LogPosition) -> bytes:
         """A whole record, blocking; zeros where the disk cannot read it."""
         return Readable(self._file(place.segment)).read_now(place.offset, place.length)
 

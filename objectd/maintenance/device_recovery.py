@@ -23,7 +23,7 @@ DRAIN_S = 0.5  # calls under way on a device that is closed may end
 Probe = Callable[[Device], Awaitable[bool]]
 
 
-class Care:
+class DeviceMaintenance:
     """Looks after the devices of a server. `opened` is the list that makes a missing device be opened again."""
 
     def __init__(self, server: ObjectServer, opened: list[Device], probe: Probe) -> None:

@@ -20,7 +20,7 @@ from core.errors import Corrupt
 from core.limits import MIB
 from objectd.device import Device
 from objectd.index import rows
-from objectd.index.segment_rows import INDEX_ROWS, Known, mark, read_known, rows_of
+from objectd.index.segment_rows import INDEX_ROWS, IndexedRecord, mark, read_known, rows_of
 from objectd.log.segment_scanner import Scanned
 
 log = logging.getLogger("ringstack.objectd")
@@ -190,7 +190,7 @@ class Scrub:
                 return known.place.offset
         return None
 
-    async def _verify(self, known: Known) -> bool:
+    async def _verify(self, known: IndexedRecord) -> bool:
         """Read one record alone; mark it when it is bad. Raises OSError when the disk has failed."""
         read = await read_known(self._device, known)
         await self._pace(known.place.length)

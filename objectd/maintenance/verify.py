@@ -15,9 +15,9 @@ from objectd import wire
 from objectd.device import Device
 from objectd.index import rows
 from objectd.index.interface import Index
-from objectd.index.rows import BlobRow, RegisterRow, StatsRow, Tally
+from objectd.index.rows import BlobRow, PartitionDigest, RegisterRow, StatsRow
 from objectd.log import record as records
-from objectd.log.record import Place
+from objectd.log.record import LogPosition
 
 Found = tuple[str, str]
 SHOWN_MAX = 20
@@ -54,9 +54,11 @@ def _segments(device: Device) -> Iterator[Found]:
             yield "log", f"segment {number}: {text}"
 
 
-def _prefix(device: Device, place: Place, body_bytes: int) -> tuple[bytes, bytes]:
+def _prefix(device: Device, place: LogPosition, body_bytes: int) -> tuple[bytes, bytes]:
     """Key and head of the record at a place. Raises Corrupt, OSError."""
-    raw = device.log.read_record(Place(place.segment, place.offset, place.length - body_bytes))
+    raw = device.log.read_record(
+        LogPosition(place.segment, place.offset, place.length - body_bytes)
+    )
     return records.check_prefix(raw, records.decode_header(raw))
 
 
@@ -86,7 +88,7 @@ def _register_problem(device: Device, key: bytes, row: RegisterRow) -> str:
     try:
         logged, packed = _prefix(device, row.place, row.whole_bytes)
         head = records.decode_register_head(packed)
-        where = Place(row.place.segment, row.body_offset, row.whole_bytes)
+        where = LogPosition(row.place.segment, row.body_offset, row.whole_bytes)
         body = device.log.read_record(where)
     except (Corrupt, OSError) as error:
         return str(error)
@@ -99,7 +101,7 @@ def _statistics(device: Device, counted: dict[bytes, StatsRow]) -> Iterator[Foun
     total = sum(one.held for one in counted.values())
     if device.register_count != total:
         yield "count", f"{device.register_count} registers said to be held, {total} are"
-    ranges: dict[bytes, Tally] = defaultdict(Tally)
+    ranges: dict[bytes, PartitionDigest] = defaultdict(PartitionDigest)
     for range_id in {*counted, *device.ranges()}:
         said, one = device.stats(range_id), counted[range_id]
         if (said.live_count, said.size_bytes, said.digest, said.held) != (
@@ -112,12 +114,14 @@ def _statistics(device: Device, counted: dict[bytes, StatsRow]) -> Iterator[Foun
         where = rows.range_tally_key(device.partition_of(range_id))
         tally = ranges[where]
         digest = rows.fold(tally.digest, rows.range_digest(range_id, said))
-        ranges[where] = Tally(tally.members + (not said.empty), tally.size + said.held, digest)
+        ranges[where] = PartitionDigest(
+            tally.members + (not said.empty), tally.size + said.held, digest
+        )
     yield from _tallies(device, rows.RANGE_TALLY_TABLE, ranges)
 
 
 def _blobs(device: Device, living: dict[int, int], *, deep: bool) -> Iterator[Found]:
-    counted: dict[bytes, Tally] = defaultdict(Tally)
+    counted: dict[bytes, PartitionDigest] = defaultdict(PartitionDigest)
     total = 0
     for key, value in device.index.scan(rows.BLOB_TABLE, b"C"):
         row = rows.unpack_blob(value)
@@ -128,7 +132,7 @@ def _blobs(device: Device, living: dict[int, int], *, deep: bool) -> Iterator[Fo
             where = rows.piece_tally_key(row.policy, int.from_bytes(key[1:5], "big"), piece[-1])
             tally = counted[where]
             digest = rows.fold(tally.digest, rows.piece_digest(piece[:-1]))
-            counted[where] = Tally(tally.members + 1, tally.size + row.body_bytes, digest)
+            counted[where] = PartitionDigest(tally.members + 1, tally.size + row.body_bytes, digest)
         problem = _blob_problem(device, piece, row, deep=deep)
         if problem:
             yield "bad", f"piece {piece[-1]} of blob {piece[:-1].hex()}: {problem}"
@@ -154,12 +158,14 @@ def _blob_problem(device: Device, piece: bytes, row: BlobRow, *, deep: bool) -> 
     return ""
 
 
-def _tallies(device: Device, table: bytes, counted: dict[bytes, Tally]) -> Iterator[Found]:
+def _tallies(
+    device: Device, table: bytes, counted: dict[bytes, PartitionDigest]
+) -> Iterator[Found]:
     found = device.index.scan(table, rows.after_table(table))
     said = {key: rows.unpack_tally(value) for key, value in found}
     for key in said.keys() | counted.keys():
-        one = counted.get(key, Tally())
-        if said.get(key, Tally()) != (one if one.members else Tally()):
+        one = counted.get(key, PartitionDigest())
+        if said.get(key, PartitionDigest()) != (one if one.members else PartitionDigest()):
             yield "count", f"partition table {key.hex()} is not what is counted"
 
 

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 
 from core.errors import Conflict, Corrupt
 from core.rpc.frame import Frame
-from core.rpc.link import Answering, FrameServer, ServerConnection
+from core.rpc.link import FrameServer, ReplySink, ServerConnection
 from objectd import wire
 from objectd.device import Device
 from objectd.index import rows
@@ -184,7 +184,7 @@ class RingCalls:
         if not self._settling:
             self._frames.epoch = self.placement.epoch.number
 
-    def misplaced(self, connection: Answering, call: Frame, range_id: bytes, config: int) -> bool:
+    def misplaced(self, connection: ReplySink, call: Frame, range_id: bytes, config: int) -> bool:
         """Refuse a call that was made for another replica set of its range."""
         status = self.placement.refusal(range_id, config)
         if status is None and wire.ANY_CONFIG > config > self._frames.epoch:

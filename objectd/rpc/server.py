@@ -21,7 +21,7 @@ from core.env import Buffer, Env
 from core.errors import Corrupt
 from core.limits import MIB
 from core.rpc.frame import Frame
-from core.rpc.link import Answering, FrameServer, ServerConnection
+from core.rpc.link import FrameServer, ReplySink, ServerConnection
 from core.rpc.mtls import Trust
 from objectd import wire
 from objectd.device import FULL_RESERVE_BYTES, Device
@@ -55,7 +55,7 @@ _VOTES = frozenset({wire.PREPARE, wire.PREPARE_SERIES, wire.BEGIN_SWEEP, wire.NA
 Operation = Callable[[Device, ServerConnection, Frame], None]
 
 
-class Told(NamedTuple):
+class RangeFence(NamedTuple):
     """The range's floor (empty: none) and the device's generation, as of when a row was looked at."""
 
     floor: bytes
@@ -167,7 +167,7 @@ class ObjectServer:
         return True
 
     def _stale(
-        self, device: Device, connection: Answering, call: Frame, range_id: bytes, stage: int
+        self, device: Device, connection: ReplySink, call: Frame, range_id: bytes, stage: int
     ) -> bool:
         coming = self._fencing.get((device.identity.device, range_id), 0)
         seen = max(device.stats(range_id).stage, coming)
@@ -317,7 +317,7 @@ class ObjectServer:
         for head in heads:
             self._accept(device, together, call._replace(head=head))
 
-    def _accept(self, device: Device, connection: Answering, call: Frame) -> None:
+    def _accept(self, device: Device, connection: ReplySink, call: Frame) -> None:
         message = wire.decode_accept(call.head)
         key = rows.register_key(message.range_id, message.name)
         if self._later(device, key, lambda: self._accept(device, connection, call)):
@@ -406,12 +406,14 @@ class ObjectServer:
         row: RegisterRow | None,
         *,
         want: int,
-        told: Told,
+        told: RangeFence,
     ) -> None:
         """Answer with what is held, and as much of its body as is wanted."""
         if row is None:
             head = (
-                _HELD_NOTHING if told == _NOTHING_TOLD else wire.encode(wire.Held(*_ABSENT, *told))
+                _HELD_NOTHING
+                if told == _NOTHING_TOLD
+                else wire.encode(wire.ReplicaState(*_ABSENT, *told))
             )
             connection.reply(call, wire.OK, head)
             return
@@ -434,7 +436,7 @@ class ObjectServer:
         row: RegisterRow,
         *,
         want: int,
-        told: Told,
+        told: RangeFence,
     ) -> None:
         """Answer with a body from the log, at once when it is in memory."""
         try:
@@ -454,7 +456,7 @@ class ObjectServer:
         row: RegisterRow,
         *,
         want: int,
-        told: Told,
+        told: RangeFence,
     ) -> None:
         try:
             data = await device.log.read(row.place.segment, row.body_offset, row.whole_bytes)
@@ -638,7 +640,7 @@ class ObjectServer:
 class _Together:
     """Answers a call once all its parts are answered: with one that is not OK, if there is one."""
 
-    def __init__(self, connection: Answering, parts: int) -> None:
+    def __init__(self, connection: ReplySink, parts: int) -> None:
         self._connection = connection
         self._left = parts
         self._answer = (wire.OK, b"")
@@ -687,8 +689,8 @@ def _is_counted(call: Frame) -> bool:
     return False
 
 
-_HELD_NOTHING = wire.encode(wire.Held())
-_NOTHING_TOLD = Told(b"", 0)
+_HELD_NOTHING = wire.encode(wire.ReplicaState())
+_NOTHING_TOLD = RangeFence(b"", 0)
 _ABSENT = (ZERO, 0, 0, 0, b"", 0, 0, 0)
 
 
@@ -712,16 +714,16 @@ def _reply_page(
     connection.reply(call, wire.OK, b"", page)
 
 
-def told_of(device: Device, range_id: bytes) -> Told:
+def told_of(device: Device, range_id: bytes) -> RangeFence:
     """What the head of such a reply tells beside that."""
     floor = device.reclaim.floor(range_id)
-    return Told(b"" if floor == ZERO else floor, device.generation.number)
+    return RangeFence(b"" if floor == ZERO else floor, device.generation.number)
 
 
-def held_of(row: RegisterRow, told: Told) -> bytes:
+def held_of(row: RegisterRow, told: RangeFence) -> bytes:
     """Head of a reply that tells what is held."""
     return wire.encode(
-        wire.Held(
+        wire.ReplicaState(
             row.ballot,
             row.flags,
             row.size,
@@ -742,7 +744,7 @@ def _reply_verified(
     row: RegisterRow,
     *,
     want: int,
-    told: Told,
+    told: RangeFence,
     data: bytes,
 ) -> None:
     """Send what is wanted of a body read from the log, once all of it has been verified."""

@@ -173,7 +173,7 @@ def without_public(grants: Grants) -> Grants:
     return tuple(grant for grant in grants if grant.grantee not in PUBLIC_GROUPS)
 
 
-def kept(grants: Grants, owner: str) -> str | None:
+def to_attribute(grants: Grants, owner: str) -> str | None:
     """A list as one attribute of a resource of the account `owner`; a private one needs none."""
     return None if grants == private(owner) else encoded(grants)
 

@@ -35,7 +35,7 @@ OF_OBJECT_OWNER = frozenset(acl.OF_OBJECT) | {
 OF_UPLOADER = frozenset({"s3:AbortMultipartUpload", "s3:ListMultipartUploadParts"})
 
 
-class Question(NamedTuple):
+class AccessRequest(NamedTuple):
     """May `principal` do `action` (`s3:GetObject`) to `key` in a bucket of the account `owner`?
 
     `context`: what else the request says, by condition key in lower case. `owner_number`: twelve digits that mean the owner as well.
@@ -70,7 +70,7 @@ class Question(NamedTuple):
         )
 
 
-class Verdict(NamedTuple):
+class AccessDecision(NamedTuple):
     """`reason` names the statement, grant or rule that decided, for operators alone. `final`: nothing else may allow it."""
 
     allowed: bool
@@ -81,13 +81,13 @@ class Verdict(NamedTuple):
 class _Finding(NamedTuple):
     """A verdict, and whether it holds whatever the object is."""
 
-    verdict: Verdict
+    verdict: AccessDecision
     settled: bool = True
 
 
 def decide(
-    question: Question, bucket: Mapping[str, str], object_: Mapping[str, str] | None = None
-) -> Verdict:
+    question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None = None
+) -> AccessDecision:
     """Decide on the attributes of both records; without `object_`, there is no object or it is about none.
 
     An upload that brings an access control list asks twice: for `s3:PutObject` with the object that it replaces, and for
@@ -96,7 +96,7 @@ def decide(
     return _find(question, bucket, object_).verdict
 
 
-def needs_object(question: Question, bucket: Mapping[str, str]) -> bool:
+def needs_object(question: AccessRequest, bucket: Mapping[str, str]) -> bool:
     """Whether the object's own list, owner or tags can change the answer, so that it has to be read before.
 
     Never for a bucket's own people while no other account was ever allowed to write into it and no policy asks for tags.
@@ -105,41 +105,47 @@ def needs_object(question: Question, bucket: Mapping[str, str]) -> bool:
 
 
 def _find(
-    question: Question, bucket: Mapping[str, str], object_: Mapping[str, str] | None
+    question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
     action = question.action
     if action not in ACTIONS:
-        return _Finding(Verdict(False, f"{action} is no action that permissions are known for"))
+        return _Finding(
+            AccessDecision(False, f"{action} is no action that permissions are known for")
+        )
     try:
         if question.principal.policies is not None:
             return _by_person(question, bucket, object_)
         return _by_bucket(question, bucket, object_)
     except RingstackError as error:
         if _keeps_policy(question):
-            return _Finding(Verdict(True, "the bucket's operators can always replace its policy"))
+            return _Finding(
+                AccessDecision(True, "the bucket's operators can always replace its policy")
+            )
         return _Finding(
-            Verdict(False, f"what was set for the bucket is unreadable: {error}", final=True)
+            AccessDecision(False, f"what was set for the bucket is unreadable: {error}", final=True)
         )
 
 
 def _by_person(
-    question: Question, bucket: Mapping[str, str], object_: Mapping[str, str] | None
+    question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
     """What the principal's own policies say, and then whoever else has a say."""
     context = _context(question, object_)
-    found = identity_policy.ask(question.principal, question.action, _target(question), context)
+    found = identity_policy.evaluate(
+        question.principal, question.action, _target(question), context
+    )
     if found.denying:
         text = f"{found.denying} of the caller's own policies denies it"
-        return _Finding(Verdict(False, text, final=True), not found.reads_tags)
+        return _Finding(AccessDecision(False, text, final=True), not found.reads_tags)
     if not found.permitted and (not question.own or len(question.principal.policies or ()) > 1):
         text = "none of the caller's own policies allows it"
-        return _Finding(Verdict(False, text, final=True), not found.reads_tags)
+        return _Finding(AccessDecision(False, text, final=True), not found.reads_tags)
     finding = _by_bucket(question._replace(permitted=found.permitted), bucket, object_)
     return finding._replace(settled=finding.settled and not found.reads_tags)
 
 
 def _by_bucket(
-    question: Question, bucket: Mapping[str, str], object_: Mapping[str, str] | None
+    question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
     """What the bucket's policy says, its owner and its access control lists."""
     text = bucket.get(policy.ATTRIBUTE)
@@ -150,13 +156,13 @@ def _by_bucket(
     return finding._replace(settled=finding.settled and not known.reads_tags(question.action))
 
 
-def _target(question: Question) -> str:
+def _target(question: AccessRequest) -> str:
     """The resource as patterns below `arn:aws:s3:::` name it."""
     is_of_object = ACTIONS[question.action] == OBJECT
     return f"{question.bucket}/{question.key}" if is_of_object else question.bucket
 
 
-def _keeps_policy(question: Question) -> bool:
+def _keeps_policy(question: AccessRequest) -> bool:
     principal = question.principal
     return (
         question.own
@@ -166,7 +172,7 @@ def _keeps_policy(question: Question) -> bool:
 
 
 def _by_policy(
-    question: Question,
+    question: AccessRequest,
     bucket: Mapping[str, str],
     object_: Mapping[str, str] | None,
     known: Policy,
@@ -176,19 +182,21 @@ def _by_policy(
     target = _target(question)
     denying = known.denying(question.principal, question.action, target, context)
     if denying is not None and not _keeps_policy(question):
-        return _Finding(Verdict(False, f"{denying.label} of the policy denies it", final=True))
+        return _Finding(
+            AccessDecision(False, f"{denying.label} of the policy denies it", final=True)
+        )
     allowing = known.allowing(
         question.principal, question.action, target, context, by_role=question.by_role
     )
     if not question.own and block_of(bucket).restrict_buckets and policy.is_public(known):
         text = "the public access block closes a bucket with a public policy to other accounts"
-        return _Finding(Verdict(False, text, final=True))
+        return _Finding(AccessDecision(False, text, final=True))
     label = None if allowing is None else allowing.label
     return _by_owner_or_grant(question, bucket, object_, label)
 
 
 def _by_owner_or_grant(
-    question: Question,
+    question: AccessRequest,
     bucket: Mapping[str, str],
     object_: Mapping[str, str] | None,
     allowing: str | None,
@@ -204,28 +212,32 @@ def _by_owner_or_grant(
     if not foreign:
         settled = not (owners_say and FOREIGN_ATTRIBUTE in bucket and ownership.has_acls(bucket))
         if question.own and question.by_role:
-            return _Finding(Verdict(True, "the bucket is of the caller's account"), settled)
+            return _Finding(AccessDecision(True, "the bucket is of the caller's account"), settled)
         if allowing is not None:
-            return _Finding(Verdict(True, f"{allowing} of the policy allows it"), settled)
+            return _Finding(AccessDecision(True, f"{allowing} of the policy allows it"), settled)
     if action in OF_UPLOADER:
         return _by_initiator(question, object_)
     if not ownership.has_acls(bucket):
-        return _Finding(Verdict(False, "no statement of the policy allows it"))
+        return _Finding(AccessDecision(False, "no statement of the policy allows it"))
     return _by_grant(question, bucket, object_)
 
 
-def _by_initiator(question: Question, upload: Mapping[str, str] | None) -> _Finding:
+def _by_initiator(question: AccessRequest, upload: Mapping[str, str] | None) -> _Finding:
     """Let the initiator list and abort an upload, as S3 does by default."""
     account = question.principal.account
     if not account or not question.by_role:
-        return _Finding(Verdict(False, "no statement of the policy allows it"))
+        return _Finding(AccessDecision(False, "no statement of the policy allows it"))
     if upload is not None and ownership.initiator_of(question.owner, upload) == account:
-        return _Finding(Verdict(True, "the caller's account started the upload"), settled=False)
-    return _Finding(Verdict(False, "the caller's account did not start the upload"), settled=False)
+        return _Finding(
+            AccessDecision(True, "the caller's account started the upload"), settled=False
+        )
+    return _Finding(
+        AccessDecision(False, "the caller's account did not start the upload"), settled=False
+    )
 
 
 def _by_grant(
-    question: Question, bucket: Mapping[str, str], object_: Mapping[str, str] | None
+    question: AccessRequest, bucket: Mapping[str, str], object_: Mapping[str, str] | None
 ) -> _Finding:
     """What access control lists give, and what the owner of an object has without any."""
     action, principal = question.action, question.principal
@@ -236,7 +248,9 @@ def _by_grant(
         and ownership.owner_of(bucket, question.owner, object_) == principal.account
     )
     if holds and action in OF_OBJECT_OWNER:
-        return _Finding(Verdict(True, "the object is of the caller's account"), settled=False)
+        return _Finding(
+            AccessDecision(True, "the object is of the caller's account"), settled=False
+        )
     ignore_public = block_of(bucket).ignore_acls
     if action in acl.OF_OBJECT:
         grants = acl.decoded((object_ or {}).get(acl.ATTRIBUTE, ""))
@@ -253,11 +267,11 @@ def _by_grant(
     if holds or (object_ is None and action == "s3:PutObject"):
         return _granted(grant, "bucket", settled=False)
     text = "a grant to write into the bucket reaches new objects and the caller's own"
-    return _Finding(Verdict(False, text), settled=False)
+    return _Finding(AccessDecision(False, text), settled=False)
 
 
 def _grant(
-    question: Question, grants: acl.Grants, permission: str, *, ignore_public: bool
+    question: AccessRequest, grants: acl.Grants, permission: str, *, ignore_public: bool
 ) -> acl.Grant | None:
     for grant in acl.without_public(grants) if ignore_public else grants:
         if grant.gives(permission) and grant.reaches(question.principal, by_role=question.by_role):
@@ -267,9 +281,9 @@ def _grant(
 
 def _granted(grant: acl.Grant | None, whose: str, *, settled: bool) -> _Finding:
     if grant is None:
-        return _Finding(Verdict(False, "no statement and no grant allows it"), settled)
+        return _Finding(AccessDecision(False, "no statement and no grant allows it"), settled)
     text = f"the {whose}'s access control list grants {grant.permission} to {grant.grantee}"
-    return _Finding(Verdict(True, text), settled)
+    return _Finding(AccessDecision(True, text), settled)
 
 
 def context_of(principal: Principal) -> dict[str, Sequence[str]]:
@@ -285,7 +299,9 @@ def context_of(principal: Principal) -> dict[str, Sequence[str]]:
     }
 
 
-def _context(question: Question, object_: Mapping[str, str] | None) -> Mapping[str, Sequence[str]]:
+def _context(
+    question: AccessRequest, object_: Mapping[str, str] | None
+) -> Mapping[str, Sequence[str]]:
     """All that conditions may ask for. What is known of the caller and the object is never taken from the request."""
     principal = question.principal
     context = {**question.context, **context_of(principal)}

@@ -28,7 +28,7 @@ def joined(texts: tuple[str, ...]) -> Policy:
     return policy
 
 
-class Personal(NamedTuple):
+class IdentityPolicyResult(NamedTuple):
     """What somebody's policies say of one request. `denying` names the statement that forbids it.
 
     `permitted`: every group of them allows it. `reads_tags`: the answer depends on the tags of the object.
@@ -39,7 +39,9 @@ class Personal(NamedTuple):
     reads_tags: bool = False
 
 
-def ask(principal: Principal, action: str, resource: str, context: Context) -> Personal:
+def evaluate(
+    principal: Principal, action: str, resource: str, context: Context
+) -> IdentityPolicyResult:
     """Ask the policies of a principal who has some. Raises Refused for one that cannot be read."""
     assert principal.policies is not None
     permitted, reads_tags = True, False
@@ -48,10 +50,12 @@ def ask(principal: Principal, action: str, resource: str, context: Context) -> P
         reads_tags |= policy.reads_tags(action)
         denying = policy.denying(principal, action, resource, context)
         if denying is not None:
-            return Personal(permitted=False, denying=denying.label, reads_tags=reads_tags)
+            return IdentityPolicyResult(
+                permitted=False, denying=denying.label, reads_tags=reads_tags
+            )
         allowing = policy.allowing(principal, action, resource, context, by_role=False)
         permitted &= allowing is not None
-    return Personal(permitted=permitted, reads_tags=reads_tags)
+    return IdentityPolicyResult(permitted=permitted, reads_tags=reads_tags)
 
 
 def may_assume(
@@ -64,7 +68,7 @@ def may_assume(
     """
     permitted = principal.operator
     if principal.policies is not None:
-        personal = ask(principal, ASSUME_ROLE, role, context)
+        personal = evaluate(principal, ASSUME_ROLE, role, context)
         if personal.denying or (len(principal.policies) > 1 and not personal.permitted):
             return False  # a session with a policy of its own does nothing that this does not allow
         permitted = personal.permitted

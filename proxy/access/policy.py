@@ -339,7 +339,7 @@ def _principals(value: Any, who: People) -> Principals:
     )
 
 
-def named_in(text: str) -> tuple[PrincipalName, ...]:
+def principals_in(text: str) -> tuple[PrincipalName, ...]:
     """All whom a policy names one by one, with `Principal` or `NotPrincipal`; it has been read before."""
     given = json.loads(text)["Statement"]
     found = dict.fromkeys(
@@ -360,7 +360,7 @@ def _name_of(text: str) -> PrincipalName:
     return PrincipalName(text, project_of(found[1]), found[3] or "", found[4] or "")
 
 
-def check_known(named: Iterable[PrincipalName], ids: People) -> None:
+def check_principals_exist(named: Iterable[PrincipalName], ids: People) -> None:
     """Refuse a policy that names somebody who is nobody: what it denies them would be open. Raises Refused("MalformedPolicy")."""
     for one in named:
         if one.text not in ids:

@@ -28,12 +28,12 @@ DATA_KEY_BYTES = 32
 _DOMAIN = b"ringstack body 1"
 
 
-def derived(key: bytes, domain: bytes, salt: bytes) -> AESGCM:
+def derive_cipher(key: bytes, domain: bytes, salt: bytes) -> AESGCM:
     """A cipher of its own for one use of a key."""
     return AESGCM(hmac.digest(key, domain + salt, hashlib.sha256))
 
 
-def sealed_size(size: int) -> int:
+def ciphertext_size(size: int) -> int:
     """Bytes of a sequence that holds `size` bytes."""
     return size + TAG_BYTES * -(-size // CHUNK_BYTES)
 
@@ -59,7 +59,7 @@ class Layout(msgspec.Struct, array_like=True, frozen=True):
     @property
     def sealed_size(self) -> int:
         """Bytes that are stored."""
-        return sum(sealed_size(size) * count for size, count in self.runs)
+        return sum(ciphertext_size(size) * count for size, count in self.runs)
 
     def bodies(self, start: int, end: int) -> Iterator[tuple[Body, int, int]]:
         """Those that have any of the plain text from `start` to `end`, and where each begins: in the text, and as it is stored.
@@ -74,10 +74,10 @@ class Layout(msgspec.Struct, array_like=True, frozen=True):
                 for index in range(low, high):
                     at = (number + index) * SALT_BYTES
                     body = Body(self.salts[at : at + SALT_BYTES], size)
-                    yield body, begins + index * size, stored_at + index * sealed_size(size)
+                    yield body, begins + index * size, stored_at + index * ciphertext_size(size)
             number += count
             begins += size * count
-            stored_at += sealed_size(size) * count
+            stored_at += ciphertext_size(size) * count
 
 
 def layout_of(sequences: Sequence[Body]) -> Layout:
@@ -87,12 +87,12 @@ def layout_of(sequences: Sequence[Body]) -> Layout:
     return Layout(b"".join(one.salt for one in sequences), runs)
 
 
-class Sealer:
+class ChunkEncryptor:
     """Encrypts one body. `feed` and `finish` give what is to be stored, in order."""
 
     def __init__(self, data_key: bytes, salt: bytes) -> None:
         assert len(salt) == SALT_BYTES
-        self._cipher = derived(data_key, _DOMAIN, salt)
+        self._cipher = derive_cipher(data_key, _DOMAIN, salt)
         self._rest = b""
         self._count = 0
 
@@ -151,15 +151,15 @@ def plan(layout: Layout, data_key: bytes, start: int, length: int) -> Plan:
         low, high = max(start - begins, 0), min(start + length - begins, one.size)
         end = -(-high // CHUNK_BYTES) * CHUNK_BYTES
         if not found:
-            first = stored_at + sealed_size(low // CHUNK_BYTES * CHUNK_BYTES)
-        last = stored_at + sealed_size(min(end, one.size))
+            first = stored_at + ciphertext_size(low // CHUNK_BYTES * CHUNK_BYTES)
+        last = stored_at + ciphertext_size(min(end, one.size))
         found.append((one, low, high))
     return Plan(first, last - first, _pieces(data_key, found))
 
 
 def _pieces(data_key: bytes, found: Sequence[tuple[Body, int, int]]) -> Iterator[Piece]:
     for one, low, high in found:
-        cipher = derived(data_key, _DOMAIN, one.salt)
+        cipher = derive_cipher(data_key, _DOMAIN, one.salt)
         for number in range(low // CHUNK_BYTES, -(-high // CHUNK_BYTES)):
             begins = number * CHUNK_BYTES
             size = min(CHUNK_BYTES, one.size - begins)

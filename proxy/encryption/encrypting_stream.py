@@ -8,7 +8,7 @@ from functools import partial
 
 from core.env import Env
 from core.limits import KIB, MIB
-from proxy.encryption.chunks import Body, Layout, Sealer, layout_of
+from proxy.encryption.chunks import Body, ChunkEncryptor, Layout, layout_of
 from proxy.encryption.envelope import DataKey
 from store.record import BodyDigest
 
@@ -16,14 +16,14 @@ OFFLOAD_BYTES = 64 * KIB  # more is hashed and encrypted beside the event loop
 BATCH_BYTES = 1 * MIB
 
 
-class Writing:
+class EncryptingStream:
     """`stream` is read once; the rest is known after it."""
 
     def __init__(self, env: Env, data_key: bytes, salt: bytes) -> None:
         self._env = env
         self._data_key = data_key
         self._salt = salt
-        self._sealer = Sealer(data_key, salt)
+        self._sealer = ChunkEncryptor(data_key, salt)
         self._md5 = hashlib.md5(usedforsecurity=False)
         self._size = 0
 

@@ -16,7 +16,7 @@ import msgspec
 from cryptography.exceptions import InvalidTag
 
 from core.errors import Corrupt
-from proxy.encryption.chunks import DATA_KEY_BYTES, NONCE_BYTES, SALT_BYTES, Layout, derived
+from proxy.encryption.chunks import DATA_KEY_BYTES, NONCE_BYTES, SALT_BYTES, Layout, derive_cipher
 from store.record import ObjectName
 
 ATTRIBUTE = "encryption:seal"  # of an object, and of an upload before there is one
@@ -43,7 +43,7 @@ class Method(NamedTuple):
         return self.kind != AES256
 
 
-class Seal(msgspec.Struct, array_like=True, frozen=True):
+class EncryptionEnvelope(msgspec.Struct, array_like=True, frozen=True):
     """`master`: which master key has sealed `sealed`."""
 
     kind: str
@@ -62,7 +62,7 @@ class Seal(msgspec.Struct, array_like=True, frozen=True):
 
     def bound(self, where: ObjectName) -> bytes:
         """All that has to be as it was when the key was sealed."""
-        return _encode((place(where), self.kind, self.key_id, self.context, self.layout))
+        return _encode((object_path(where), self.kind, self.key_id, self.context, self.layout))
 
 
 class DataKey(NamedTuple):
@@ -78,7 +78,7 @@ class DataKey(NamedTuple):
 
 
 _encode = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(Seal).decode
+_decode = msgspec.msgpack.Decoder(EncryptionEnvelope).decode
 
 
 def data_key(packed: bytes) -> DataKey:
@@ -86,31 +86,31 @@ def data_key(packed: bytes) -> DataKey:
     return DataKey(packed[:DATA_KEY_BYTES], packed[DATA_KEY_BYTES:])
 
 
-def place(where: ObjectName) -> tuple[str, str, str]:
+def object_path(where: ObjectName) -> tuple[str, str, str]:
     """Account, container and name; records that are kept beside an object have more in theirs, after a NUL."""
     return where.account, where.container, where.name.partition("\0")[0]
 
 
-def seal_of(attributes: Mapping[str, str]) -> Seal | None:
+def seal_of(attributes: Mapping[str, str]) -> EncryptionEnvelope | None:
     """The seal of a record, None when it is not encrypted. Raises Corrupt."""
     text = attributes.get(ATTRIBUTE)
     return None if text is None else _decoded(text)
 
 
 @lru_cache(maxsize=32)  # one request looks several times, and that of ten thousand parts is long
-def _decoded(text: str) -> Seal:
+def _decoded(text: str) -> EncryptionEnvelope:
     try:
         return _decode(binascii.a2b_base64(text, strict_mode=True))
     except (binascii.Error, msgspec.MsgspecError):
         raise Corrupt("BadSeal", "what a record says of its encryption cannot be read") from None
 
 
-def telling(attributes: Mapping[str, str]) -> dict[str, str]:
+def sensitive_attributes(attributes: Mapping[str, str]) -> dict[str, str]:
     """Those by which somebody could see whether he has guessed a text."""
     return {name: one for name, one in attributes.items() if name.startswith(_TELLING)}
 
 
-def attribute_of(seal: Seal) -> str:
+def attribute_of(seal: EncryptionEnvelope) -> str:
     """The seal as an attribute."""
     return binascii.b2a_base64(_encode(seal), newline=False).decode()
 
@@ -118,14 +118,14 @@ def attribute_of(seal: Seal) -> str:
 def wrap(key: bytes, secret: bytes, bound: bytes, salt: bytes) -> bytes:
     """Seal a secret by a key; `salt` is random and used for nothing else."""
     assert len(salt) == SALT_BYTES
-    return salt + derived(key, _DOMAIN, salt).encrypt(_NONCE, secret, bound)
+    return salt + derive_cipher(key, _DOMAIN, salt).encrypt(_NONCE, secret, bound)
 
 
 def unwrap(key: bytes, wrapped: bytes, bound: bytes) -> bytes | None:
     """The secret; None when the key is another one, or anything was changed."""
     salt, rest = wrapped[:SALT_BYTES], wrapped[SALT_BYTES:]
     try:
-        return derived(key, _DOMAIN, salt).decrypt(_NONCE, rest, bound)
+        return derive_cipher(key, _DOMAIN, salt).decrypt(_NONCE, rest, bound)
     except InvalidTag:
         return None
 

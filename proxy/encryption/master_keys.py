@@ -21,7 +21,7 @@ from core.errors import Corrupt, NotFound, PreconditionFailed, Refused, Unavaila
 from proxy.encryption.chunks import SALT_BYTES
 from proxy.encryption.envelope import DEFAULT, unwrap, wrap
 from store.contract import Store
-from store.record import Draft, Found, ListQuery, ObjectName, ObjectRecord
+from store.record import Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
 
 KEY_BYTES = 32
 MARK_BYTES = 8
@@ -63,7 +63,7 @@ def keys_of(secrets: list[bytes], newest: int = -1) -> Keys:
     return Keys(marks[newest], dict(zip(marks, secrets, strict=True)))
 
 
-class Masters(Protocol):
+class MasterKeys(Protocol):
     """Where the cluster's master keys are."""
 
     def current(self) -> Keys:
@@ -143,7 +143,7 @@ _decode_key = msgspec.msgpack.Decoder(NamedKey).decode
 class StoredKeys:
     """Named keys in a reserved account of the store, wrapped by the cluster's: every node knows them at once."""
 
-    def __init__(self, store: Store, env: Env, masters: Masters) -> None:
+    def __init__(self, store: Store, env: Env, masters: MasterKeys) -> None:
         self._store = store
         self._env = env
         self._masters = masters
@@ -161,7 +161,7 @@ class StoredKeys:
         self._known[name] = now_us, key
         return key
 
-    async def _find(self, name: str) -> Found:
+    async def _find(self, name: str) -> StoredObject:
         if not _NAME.match(name):
             raise _absent(name)
         try:
@@ -169,7 +169,7 @@ class StoredKeys:
         except NotFound:
             raise _absent(name) from None
 
-    def _opened(self, name: str, found: Found) -> NamedKey:
+    def _opened(self, name: str, found: StoredObject) -> NamedKey:
         try:
             kept = _decode_kept(found.inline)
             opened = self._masters.current().open(kept.master, kept.sealed, _bound(name))
@@ -177,7 +177,7 @@ class StoredKeys:
         except msgspec.MsgspecError:
             raise Corrupt("BadKey", f"key {name!r} cannot be read") from None
 
-    async def _write(self, name: str, key: NamedKey, old: Found | None) -> NamedKey:
+    async def _write(self, name: str, key: NamedKey, old: StoredObject | None) -> NamedKey:
         """Store a key if nobody else has changed it. Raises PreconditionFailed."""
         salt = self._env.random_bytes(SALT_BYTES)
         kept = _Kept(*self._masters.current().seal(_encode(key), _bound(name), salt))

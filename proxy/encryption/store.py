@@ -16,7 +16,7 @@ import msgspec
 from core.env import Buffer, Env
 from core.errors import Corrupt, Refused
 from proxy.encryption import chunks, envelope
-from proxy.encryption.bucket_default import Default, default_of
+from proxy.encryption.bucket_default import BucketEncryption, default_of
 from proxy.encryption.chunks import (
     DATA_KEY_BYTES,
     SALT_BYTES,
@@ -25,9 +25,17 @@ from proxy.encryption.chunks import (
     Piece,
     layout_of,
 )
-from proxy.encryption.encrypting_stream import Writing
-from proxy.encryption.envelope import AES256, CUSTOMER, KMS, DataKey, Method, Seal, seal_of
-from proxy.encryption.master_keys import Keys, Masters, NamedKeys, keys_of
+from proxy.encryption.encrypting_stream import EncryptingStream
+from proxy.encryption.envelope import (
+    AES256,
+    CUSTOMER,
+    KMS,
+    DataKey,
+    EncryptionEnvelope,
+    Method,
+    seal_of,
+)
+from proxy.encryption.master_keys import Keys, MasterKeys, NamedKeys, keys_of
 from store.contract import Change, Check, Finish, Near, Store
 from store.decision import source_changed, unchanged
 from store.record import (
@@ -35,17 +43,17 @@ from store.record import (
     UPLOADS,
     BodyDigest,
     Draft,
-    Found,
     ObjectName,
     ObjectRecord,
     PartMark,
+    StoredObject,
 )
 
 RESERVED = "."  # begins accounts in which the cloud keeps notes of its own, without bodies
 NUMBER_BYTES = 2  # of a part, in its salt
 
 
-class Asked(NamedTuple):
+class SseParameters(NamedTuple):
     """What a request says of encryption. `read_key`: a customer's key for what it reads."""
 
     method: Method | None = None
@@ -55,14 +63,14 @@ class Asked(NamedTuple):
 class Part(NamedTuple):
     """The part of an upload that a request brings."""
 
-    upload: Found
+    upload: StoredObject
     number: int
 
 
 class View(NamedTuple):
     """Who looks at the store. `shows_md5`: entity tags are the MD5s of plain bodies, whatever encrypts them."""
 
-    asked: Asked = Asked()
+    asked: SseParameters = SseParameters()
     part: Part | None = None
     shows_md5: bool = True
 
@@ -74,10 +82,10 @@ class EncryptedStore:
         self,
         store: Store,
         env: Env,
-        masters: Masters,
+        masters: MasterKeys,
         named_keys: NamedKeys,
         *,
-        default: Default | None = None,
+        default: BucketEncryption | None = None,
         view: View = View(),  # noqa: B008 - it cannot change
     ) -> None:
         self._store = store
@@ -125,7 +133,7 @@ class EncryptedStore:
         )
 
     @property
-    def asked(self) -> Asked:
+    def asked(self) -> SseParameters:
         """What the request says for which this view was made."""
         return self._asked
 
@@ -133,11 +141,11 @@ class EncryptedStore:
         """The same store as S3 shows it: entity tags are MD5s only where its documentation says so."""
         return self._seen(self._view._replace(shows_md5=False))
 
-    def for_request(self, asked: Asked) -> EncryptedStore:
+    def for_request(self, asked: SseParameters) -> EncryptedStore:
         """The same store for one request."""
         return self._seen(self._view._replace(asked=asked))
 
-    def for_part(self, upload: Found, number: int) -> EncryptedStore:
+    def for_part(self, upload: StoredObject, number: int) -> EncryptedStore:
         """The same store for a part of an upload, which is encrypted like the upload."""
         return self._seen(self._view._replace(part=Part(upload, number)))
 
@@ -168,10 +176,10 @@ class EncryptedStore:
 
         def attributes_of(wanted: Mapping[str, str]) -> dict[str, str]:
             told = (method.kind, method.key_id, method.context, method.bucket_key)
-            new = Seal(*told, b"", b"", layout)
+            new = EncryptionEnvelope(*told, b"", b"", layout)
             bound = new.bound(where)
             master, sealed = keys.seal(secret, bound, self._salt())
-            hidden = envelope.telling(wanted) if method.is_opaque else {}
+            hidden = envelope.sensitive_attributes(wanted) if method.is_opaque else {}
             kept = b""
             if hidden:
                 packed = msgspec.msgpack.encode(hidden)
@@ -182,18 +190,20 @@ class EncryptedStore:
 
         return attributes_of
 
-    async def _hidden(self, where: ObjectName, sealed: Seal) -> dict[str, str]:
+    async def _hidden(self, where: ObjectName, sealed: EncryptionEnvelope) -> dict[str, str]:
         """Attributes that are told to those only who have the store's keys."""
         keys = await self._keys(sealed.method)
         packed = keys.open(sealed.master, sealed.hidden, sealed.bound(where) + envelope.HIDDEN)
         return msgspec.msgpack.decode(packed, type=dict[str, str])
 
-    async def _secret(self, where: ObjectName, sealed: Seal) -> bytes:
+    async def _secret(self, where: ObjectName, sealed: EncryptionEnvelope) -> bytes:
         """What the master key has sealed. Raises Corrupt, Refused, Unavailable."""
         keys = await self._keys(sealed.method)
         return keys.open(sealed.master, sealed.sealed, sealed.bound(where))
 
-    async def _data_key(self, where: ObjectName, sealed: Seal, customer_key: bytes) -> DataKey:
+    async def _data_key(
+        self, where: ObjectName, sealed: EncryptionEnvelope, customer_key: bytes
+    ) -> DataKey:
         """The key of an object. Raises Refused when it needs a customer's key and that is none or another."""
         secret = await self._secret(where, sealed)
         if sealed.kind == CUSTOMER:
@@ -205,13 +215,13 @@ class EncryptedStore:
             secret = opened
         return envelope.data_key(secret)
 
-    async def check_key(self, found: Found) -> None:
+    async def check_key(self, found: StoredObject) -> None:
         """See that this request can read an object. Raises as `_data_key`."""
         sealed = seal_of(found.record.attributes)
         if sealed is not None:
             await self._data_key(found.where, sealed, self._asked.read_key)
 
-    async def has_key_of(self, upload: Found) -> bool:
+    async def has_key_of(self, upload: StoredObject) -> bool:
         """Return True if this request writes with the customer key of an SSE-C upload."""
         sealed, method = seal_of(upload.record.attributes), self._asked.method
         if sealed is None or method is None:
@@ -221,7 +231,9 @@ class EncryptedStore:
 
     # -- reading -------------------------------------------------------------------------------
 
-    async def get_object(self, where: ObjectName, *, version_id: bytes | None = None) -> Found:
+    async def get_object(
+        self, where: ObjectName, *, version_id: bytes | None = None
+    ) -> StoredObject:
         """See the port."""
         found = await self._store.get_object(where, version_id=version_id)
         if envelope.ATTRIBUTE not in found.record.attributes:
@@ -229,8 +241,8 @@ class EncryptedStore:
         return await self._plain(found, is_read=self._shows_md5)
 
     async def _plain(
-        self, found: Found, key: DataKey | None = None, *, is_read: bool = False
-    ) -> Found:
+        self, found: StoredObject, key: DataKey | None = None, *, is_read: bool = False
+    ) -> StoredObject:
         """An encrypted object as its readers see it. Without its key a small body is left out.
 
         `is_read`: raise when a key of ours may not be used, as its MD5 cannot be shown then.
@@ -259,7 +271,9 @@ class EncryptedStore:
         )
         return found._replace(record=record, inline=inline)
 
-    def read(self, found: Found, start: int = 0, length: int | None = None) -> AsyncIterator[bytes]:
+    def read(
+        self, found: StoredObject, start: int = 0, length: int | None = None
+    ) -> AsyncIterator[bytes]:
         """See the port. Raises Refused when this needs a customer's key."""
         sealed = seal_of(found.record.attributes)
         if sealed is None:
@@ -273,7 +287,7 @@ class EncryptedStore:
         return self._read(found, sealed, start, length)
 
     async def _read(
-        self, found: Found, sealed: Seal, start: int, length: int
+        self, found: StoredObject, sealed: EncryptionEnvelope, start: int, length: int
     ) -> AsyncIterator[bytes]:
         key = await self._data_key(found.where, sealed, self._asked.read_key)
         if length <= 0:
@@ -303,18 +317,20 @@ class EncryptedStore:
                 await close()
 
     @staticmethod
-    def _stored(found: Found, sealed: Seal) -> Found:
+    def _stored(found: StoredObject, sealed: EncryptionEnvelope) -> StoredObject:
         """What the store below has."""
         record = msgspec.structs.replace(found.record, body_size=sealed.layout.sealed_size)
         return found._replace(record=record)
 
-    def near(self, found: Found) -> Near | None:
+    def near(self, found: StoredObject) -> Near | None:
         """See the port: nothing encrypted lies in memory as it reads."""
         if envelope.ATTRIBUTE in found.record.attributes:
             return None
         return self._store.near(found)
 
-    async def read_stretches(self, wanted: Sequence[tuple[Found, int, int]]) -> list[Buffer | None]:
+    async def read_stretches(
+        self, wanted: Sequence[tuple[StoredObject, int, int]]
+    ) -> list[Buffer | None]:
         """See the port."""
         plain = [envelope.ATTRIBUTE not in found.record.attributes for found, _, _ in wanted]
         read = await self._store.read_stretches(
@@ -347,7 +363,7 @@ class EncryptedStore:
         check: Check | None = None,
         hashed: bool = True,
         policy: str = "",
-    ) -> Found:
+    ) -> StoredObject:
         """See the port. What is encrypted here has its MD5 kept in any case."""
         if self._part is not None:
             return await self._put_part(self._part, where, body, finish, check, policy)
@@ -366,9 +382,9 @@ class EncryptedStore:
         finish: Finish,
         check: Check | None,
         policy: str,
-    ) -> Found:
+    ) -> StoredObject:
         keys = await self._keys(method)  # whether there are any is said before the body is read
-        writing = Writing(self._env, self._env.random_bytes(DATA_KEY_BYTES), self._salt())
+        writing = EncryptingStream(self._env, self._env.random_bytes(DATA_KEY_BYTES), self._salt())
 
         def sealed(_: BodyDigest) -> Draft:
             draft = finish(writing.digest)
@@ -405,7 +421,7 @@ class EncryptedStore:
         finish: Finish,
         check: Check | None,
         policy: str,
-    ) -> Found:
+    ) -> StoredObject:
         """A part is encrypted under its upload's key; its salt begins with its number, so none can take another's place."""
         of = seal_of(part.upload.record.attributes)
         if of is None:
@@ -414,7 +430,7 @@ class EncryptedStore:
         customer_key = b"" if method is None else method.customer_key
         key = await self._data_key(part.upload.where, of, customer_key)
         salt = part.number.to_bytes(NUMBER_BYTES, "big") + self._salt()[NUMBER_BYTES:]
-        writing = Writing(self._env, key.key, salt)
+        writing = EncryptingStream(self._env, key.key, salt)
 
         def sealed(_: BodyDigest) -> Draft:
             draft = finish(writing.digest)
@@ -434,7 +450,7 @@ class EncryptedStore:
         check: Check | None = None,
         series: str = "",
         stored: Callable[[], None] | None = None,
-    ) -> Found:
+    ) -> StoredObject:
         """See the port."""
         method = await self._method(where)
         if method is None or draft.etag is None:  # the latter is refused below
@@ -442,7 +458,7 @@ class EncryptedStore:
                 where, body, draft, check=check, series=series, stored=stored
             )
         keys = await self._keys(method)
-        writing = Writing(self._env, self._env.random_bytes(DATA_KEY_BYTES), self._salt())
+        writing = EncryptingStream(self._env, self._env.random_bytes(DATA_KEY_BYTES), self._salt())
         body = b"".join([piece async for piece in writing.stream(_once(body))])
         secret = self._secret_of(where, method, writing.key)
         attributes_of = self._sealed(keys, where, method, secret, writing.layout)
@@ -461,7 +477,7 @@ class EncryptedStore:
         version_id: bytes | None = None,
         bypass_lock: bool = False,
         unless_locked: bool = False,
-    ) -> Found:
+    ) -> StoredObject:
         """See the port: whatever changes, the seal stays."""
 
         def keep(record: ObjectRecord) -> Draft:
@@ -490,7 +506,7 @@ class EncryptedStore:
         *,
         version_id: bytes | None = None,
         check: Check | None = None,
-    ) -> Found:
+    ) -> StoredObject:
         """Seal the key of an object by another master key, or by the newest version of the same; nothing else changes.
 
         `check` runs on the record at the commit.
@@ -527,13 +543,13 @@ class EncryptedStore:
 
     async def copy_object(
         self,
-        source: Found,
+        source: StoredObject,
         where: ObjectName,
         draft: Draft,
         *,
         check: Check | None = None,
         policy: str | None = None,
-    ) -> Found:
+    ) -> StoredObject:
         """See the port. Between keys of ours only the data key is sealed anew; else the body is written anew."""
         sealed = seal_of(source.record.attributes)
         method = await self._method(where)
@@ -559,7 +575,7 @@ class EncryptedStore:
         return await self._plain(copied, key)
 
     def _copied(
-        self, source: ObjectRecord, sealed: Seal | None, method: Method, draft: Draft
+        self, source: ObjectRecord, sealed: EncryptionEnvelope | None, method: Method, draft: Draft
     ) -> Draft:
         """The draft of a copy that goes through here. Its tag is the source's, unless one of both is no MD5 and shall not or must be."""
         draft = draft._replace(size=source.size if draft.size is None else draft.size)
@@ -578,7 +594,9 @@ class EncryptedStore:
             return draft._replace(etag=tag, parts=parts)
         return draft
 
-    async def _stored_now(self, source: Found, sealed: Seal | None) -> Found:
+    async def _stored_now(
+        self, source: StoredObject, sealed: EncryptionEnvelope | None
+    ) -> StoredObject:
         """A source as the store below knows it. Raises PreconditionFailed("SourceChanged")."""
         if sealed is None:
             return source
@@ -594,14 +612,14 @@ class EncryptedStore:
     async def compose_object(
         self,
         where: ObjectName,
-        pieces: Sequence[tuple[Found, int, int]],
+        pieces: Sequence[tuple[StoredObject, int, int]],
         draft: Draft,
         *,
         check: Check | None = None,
         adopt: bool = False,
         request_id: bytes = b"",
         policy: str = "",
-    ) -> Found:
+    ) -> StoredObject:
         """See the port. Parts of an encrypted upload are joined as they are; of anything else that is encrypted a new body is written."""
         join = partial(
             self._store.compose_object,
@@ -626,10 +644,10 @@ class EncryptedStore:
     async def _parts(
         self,
         where: ObjectName,
-        of: Seal,
-        pieces: Sequence[tuple[Found, int, int]],
+        of: EncryptionEnvelope,
+        pieces: Sequence[tuple[StoredObject, int, int]],
         draft: Draft,
-    ) -> tuple[list[tuple[Found, int, int]], Draft]:
+    ) -> tuple[list[tuple[StoredObject, int, int]], Draft]:
         """What the store below joins, and the object that it becomes, of parts under the seal of their upload. Raises Corrupt."""
         found = [one for one, _, _ in pieces]
         marked = zip(found, draft.parts, strict=True)
@@ -637,10 +655,12 @@ class EncryptedStore:
         secret = await self._secret(where, of)
         attributes_of = self._sealed(await self._keys(of.method), where, of.method, secret, layout)
         digest = BodyDigest(layout.size, "")
-        stored = [(one, 0, chunks.sealed_size(one.record.size)) for one in found]
+        stored = [(one, 0, chunks.ciphertext_size(one.record.size)) for one in found]
         return stored, self._draft(draft, of.method, digest, attributes_of(draft.attributes))
 
-    async def _joined(self, pieces: Sequence[tuple[Found, int, int]]) -> AsyncIterator[bytes]:
+    async def _joined(
+        self, pieces: Sequence[tuple[StoredObject, int, int]]
+    ) -> AsyncIterator[bytes]:
         for found, start, length in pieces:
             async for data in self.read(found, start, length):
                 yield data
@@ -648,7 +668,7 @@ class EncryptedStore:
 
 def _described(record: ObjectRecord) -> tuple[object, ...]:
     """What is the same whoever looks. The seal is another one for every body."""
-    telling = envelope.telling(record.attributes)
+    telling = envelope.sensitive_attributes(record.attributes)
     shown = {name: one for name, one in record.attributes.items() if name not in telling}
     return record.modified_us, record.content_type, record.expires_s, shown
 
@@ -675,7 +695,7 @@ async def _once(data: bytes) -> AsyncIterator[bytes]:
 
 def _own(where: ObjectName) -> bytes:
     """What a customer's key is bound to."""
-    return "\0".join(envelope.place(where)).encode()
+    return "\0".join(envelope.object_path(where)).encode()
 
 
 def key_required() -> Refused:

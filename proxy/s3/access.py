@@ -78,9 +78,9 @@ async def put_bucket_policy(call: Call) -> Response:
         raise S3Error("MalformedPolicy", "Policies must be UTF-8.") from None
     parsed = policy.parse(text, call.bucket)
     policy.check_bucket_keys(parsed)
-    named = policy.named_in(text)
+    named = policy.principals_in(text)
     ids = await call.accounts.ids_of(named)
-    policy.check_known(named, ids)
+    policy.check_principals_exist(named, ids)
     if block_of(bucket).block_policy and policy.is_public(parsed):
         raise S3Error(
             "AccessDenied", "The public access block of the bucket refuses public policies."
@@ -143,7 +143,7 @@ async def put_bucket_acl(call: Call) -> Response:
     grants = await _asked(call, call.account)
     _check_grants(bucket, grants, call.account)
     foreign = lists.gives_others(grants, call.account, lists.WRITE)
-    await _set(call, {lists.ATTRIBUTE: lists.kept(grants, call.account)}, foreign=foreign)
+    await _set(call, {lists.ATTRIBUTE: lists.to_attribute(grants, call.account)}, foreign=foreign)
     return Response(200)
 
 
@@ -155,7 +155,7 @@ async def put_object_acl(call: Call) -> Response:
     owner = ownership.owner_of(bucket, call.account, object_)
     grants = await _asked(call, owner)
     _check_grants(bucket, grants, owner)
-    kept = lists.kept(grants, owner)
+    kept = lists.to_attribute(grants, owner)
 
     def change(record: ObjectRecord) -> Draft:
         reauthorize(call, record)
@@ -208,7 +208,7 @@ def of_new_object(call: Call, headers: Mapping[bytes, bytes]) -> dict[str, str]:
     if not acl.has_headers(headers):
         return result
     grants = acl.of_headers(headers, owner, call.account)
-    kept = lists.kept(grants, owner)
+    kept = lists.to_attribute(grants, owner)
     if kept is not None:
         _check_grants(bucket, grants, owner)
         result[lists.ATTRIBUTE] = kept
@@ -227,7 +227,7 @@ def of_new_bucket(headers: Mapping[bytes, bytes], account: str) -> dict[str, str
         result[ownership.ATTRIBUTE] = setting
     if acl.has_headers(headers):
         grants = acl.of_headers(headers, account, account)
-        kept = lists.kept(grants, account)
+        kept = lists.to_attribute(grants, account)
         if kept is not None:
             _check_ownership(result, grants, account)
             result[lists.ATTRIBUTE] = kept

@@ -18,8 +18,8 @@ from types import MappingProxyType
 from core.env import Env
 from core.errors import Refused, RingstackError, Unavailable
 from core.http.server import Request, Response
-from proxy.authenticator import Gate
-from proxy.bucket_directory import Directory, Place
+from proxy.authenticator import Authenticator
+from proxy.bucket_directory import BucketLocation, Directory
 from proxy.caller import NOBODY, AccessKey, Identity
 from proxy.quota import Quotas
 from proxy.s3 import (
@@ -163,7 +163,7 @@ class S3Front:
         self,
         store: Store,
         env: Env,
-        gate: Gate,
+        gate: Authenticator,
         *,
         region: str = "us-east-1",
         domains: Sequence[str] = ("localhost", "s3.localhost"),
@@ -304,7 +304,7 @@ class S3Front:
         call.body = request.body
         return call
 
-    async def _place(self, bucket: str, identity: Identity) -> Place:
+    async def _place(self, bucket: str, identity: Identity) -> BucketLocation:
         """The bucket that the caller means. Raises NoSuchBucket."""
         place = await self._directory.find(bucket, identity.account)
         if place is None:

@@ -18,16 +18,16 @@ from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.access.decision import OF_UPLOADER, TAGS_ATTRIBUTE, decide
 from proxy.authorization import (
     LISTING_UNKNOWN,
-    Answer,
-    Asker,
-    ask,
+    AccessRequester,
+    AuthorizationResult,
+    authorize,
     has_policy,
-    is_bound,
-    is_own,
+    is_allowed_by_role,
+    is_restricted,
     with_reauthorization,
     write_context,
 )
-from proxy.bucket_directory import Place
+from proxy.bucket_directory import BucketLocation
 from proxy.encryption.envelope import name_of
 from proxy.s3 import lock, upload
 from proxy.s3.call import Call
@@ -115,7 +115,7 @@ async def allow(call: Call, operation: str) -> None:
         await _allow(call, operation)
 
 
-async def allow_told(
+async def authorize_with_body(
     call: Call, operation: str, reading: Awaitable[_Said], tell: Callable[[_Said], Told]
 ) -> _Said:
     """The same where a document says what conditions may ask, which `tell` finds in it. Gives back what was read.
@@ -134,7 +134,11 @@ async def allow_told(
 
 async def _allow(call: Call, operation: str) -> None:
     identity, place = call.identity, call.place
-    if identity.operator and identity.account == place.account and not is_bound(place.attributes):
+    if (
+        identity.operator
+        and identity.account == place.account
+        and not is_restricted(place.attributes)
+    ):
         return  # the usual case, made short: their role lets them do everything there
     name = ACTIONS.get(operation, operation)
     version_id = None
@@ -194,15 +198,17 @@ async def _inherited_values(call: Call) -> Told:
 
 
 async def require(
-    call: Call, action: str, place: Place, target: Snapshot, extra: Told | None = None
-) -> Answer | None:
+    call: Call, action: str, place: BucketLocation, target: Snapshot, extra: Told | None = None
+) -> AuthorizationResult | None:
     """Authorize `action` on `target`, an object, an upload or (without a name) the bucket `place`.
 
     `extra` has condition values that apply to this target alone.
     Returns the answer for `at_commit`, or None if the caller's role alone allows the action.
     Raises AccessDenied, or NoSuchKey for a read of a missing key that the caller may list.
     """
-    if is_own(call.identity, place.account, action) and not is_bound(place.attributes):
+    if is_allowed_by_role(call.identity, place.account, action) and not is_restricted(
+        place.attributes
+    ):
         return None
 
     def context() -> Told:
@@ -210,7 +216,7 @@ async def require(
         # A request for an object cannot choose the prefix of a dynamic large object's listing.
         return {**values, **LISTING_UNKNOWN} if action == LISTING and call.key else values
 
-    answer = await ask(call.store, _asker(call, context), action, place, target)
+    answer = await authorize(call.store, _asker(call, context), action, place, target)
     if answer.allowed:
         return answer
     where = target.where
@@ -235,7 +241,7 @@ async def require_addressed(call: Call, action: str, version_id: bytes | None = 
         call.answers.append(answer)
 
 
-async def hide_if_missing(call: Call, place: Place, target: Snapshot) -> None:
+async def hide_if_missing(call: Call, place: BucketLocation, target: Snapshot) -> None:
     """Raise AccessDenied for a missing key that the caller may not list.
 
     Reference: Amazon S3 API, "GetObject", Permissions.
@@ -244,16 +250,18 @@ async def hide_if_missing(call: Call, place: Place, target: Snapshot) -> None:
         raise _denied()
 
 
-async def _may_list(call: Call, place: Place, where: ObjectName) -> bool:
+async def _may_list(call: Call, place: BucketLocation, where: ObjectName) -> bool:
     """Return True if the caller may list the bucket with the key as the prefix."""
-    if is_own(call.identity, place.account, LISTING) and not is_bound(place.attributes):
+    if is_allowed_by_role(call.identity, place.account, LISTING) and not is_restricted(
+        place.attributes
+    ):
         return True
 
     def context() -> Told:
         return {**context_of(call), **LISTING_UNKNOWN, "s3:prefix": (where.name,)}
 
     bucket = Snapshot(call.store, where._replace(name=""))
-    return (await ask(call.store, _asker(call, context), LISTING, place, bucket)).allowed
+    return (await authorize(call.store, _asker(call, context), LISTING, place, bucket)).allowed
 
 
 async def may(call: Call, action: str, version: bytes | None = None) -> bool:
@@ -265,11 +273,13 @@ async def may(call: Call, action: str, version: bytes | None = None) -> bool:
     return True
 
 
-def _asker(call: Call, context: Callable[[], Told]) -> Asker:
-    return Asker(call.identity, call.header(b"referer") or "", context, call.accounts)
+def _asker(call: Call, context: Callable[[], Told]) -> AccessRequester:
+    return AccessRequester(call.identity, call.header(b"referer") or "", context, call.accounts)
 
 
-def at_commit(answers: Iterable[Answer | None], check: Check | None = None) -> Check | None:
+def at_commit(
+    answers: Iterable[AuthorizationResult | None], check: Check | None = None
+) -> Check | None:
     """Return the condition of a write: `answers` still hold for the record, and so does `check`."""
     return with_reauthorization(answers, check, _denied)
 

@@ -12,8 +12,8 @@ from core.http.server import Body, Headers, Response, header_text
 from core.limits import MIB
 from proxy.access.principal import canonical_id, project_of
 from proxy.accounts import Accounts, Unknown
-from proxy.authorization import Answer
-from proxy.bucket_directory import Directory, Place
+from proxy.authorization import AuthorizationResult
+from proxy.bucket_directory import BucketLocation, Directory
 from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.s3.errors import S3Error
@@ -59,8 +59,10 @@ class Call:
         self.bucket, self.key = target
         self.identity = identity
         self.verified = verified
-        self.place = Place(identity.account, {})
-        self.answers: list[Answer] = []  # the permissions granted on the addressed object
+        self.place = BucketLocation(identity.account, {})
+        self.answers: list[
+            AuthorizationResult
+        ] = []  # the permissions granted on the addressed object
         self._snapshot: Snapshot | None = None
         self.tls_version = ""
         self.method = ""

@@ -109,7 +109,7 @@ ALGORITHMS: dict[str, Algorithm] = {
 BY_HEADER = {algorithm.header.encode(): algorithm for algorithm in ALGORITHMS.values()}
 
 
-class Wanted(NamedTuple):
+class RequestedChecksum(NamedTuple):
     """What a request says of its body's checksum; `value` is None when a trailer will bring it."""
 
     algorithm: Algorithm
@@ -161,7 +161,7 @@ def of_headers(headers: Mapping[bytes, bytes]) -> tuple[Algorithm, str] | None:
     return found
 
 
-def wanted(headers: Mapping[bytes, bytes]) -> Wanted | None:
+def wanted(headers: Mapping[bytes, bytes]) -> RequestedChecksum | None:
     """What the headers of an upload announce. Raises InvalidRequest."""
     trailer = headers.get(b"x-amz-trailer")
     found = of_headers(headers)
@@ -169,7 +169,7 @@ def wanted(headers: Mapping[bytes, bytes]) -> Wanted | None:
     result = None
     if found is not None:
         algorithm, value = found
-        result = Wanted(algorithm, check_value(algorithm, value), trailing=False)
+        result = RequestedChecksum(algorithm, check_value(algorithm, value), trailing=False)
     if trailer is not None:
         result = _trailing(trailer, result)
     if announced is not None:
@@ -187,7 +187,7 @@ def wanted(headers: Mapping[bytes, bytes]) -> Wanted | None:
     return result
 
 
-def _trailing(trailer: bytes, known: Wanted | None) -> Wanted | None:
+def _trailing(trailer: bytes, known: RequestedChecksum | None) -> RequestedChecksum | None:
     """The checksum that `x-amz-trailer` promises."""
     for part in trailer.lower().split(b","):
         name = part.strip()
@@ -198,7 +198,7 @@ def _trailing(trailer: bytes, known: Wanted | None) -> Wanted | None:
                     "InvalidRequest",
                     "The value specified in the x-amz-trailer header is not supported",
                 )
-            known = Wanted(algorithm, None, trailing=True)
+            known = RequestedChecksum(algorithm, None, trailing=True)
         elif name:
             raise S3Error(
                 "InvalidRequest", "The value specified in the x-amz-trailer header is not supported"

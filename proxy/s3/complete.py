@@ -36,7 +36,7 @@ from proxy.s3.upload import Part
 from proxy.s3.versioning import new_version_headers
 from proxy.s3.xml import Node, document, echo, element, url_encoded
 from store.concurrent import each
-from store.record import PARTS, Draft, Found, ObjectRecord, PartMark
+from store.record import PARTS, Draft, ObjectRecord, PartMark, StoredObject
 
 DOCUMENT_BYTES_MAX = 4 * limits.MIB
 ELEMENTS_MAX = 100_000  # ten thousand parts with all that may be said of each
@@ -78,7 +78,7 @@ async def complete_upload(call: Call) -> Response:
     return _answer(call, made.record)
 
 
-async def _complete(call: Call, found: Found, claims: Sequence[Claim]) -> Found:
+async def _complete(call: Call, found: StoredObject, claims: Sequence[Claim]) -> StoredObject:
     """Go all the way. Raises NoSuchUpload when somebody else has, or has ended the upload."""
     upload_id = call.query["uploadId"]
     rows = await part_rows(call, upload_id)
@@ -210,10 +210,10 @@ def _checksum(call: Call, record: ObjectRecord, parts: Sequence[Part]) -> dict[s
     return checksum.attributes_of(algorithm, value, kind)
 
 
-async def _open_parts(call: Call, parts: Sequence[Part]) -> list[Found]:
+async def _open_parts(call: Call, parts: Sequence[Part]) -> list[StoredObject]:
     """Raises NoSuchUpload when one has gone, EntityTooLarge."""
 
-    async def work(part: Part) -> Found:
+    async def work(part: Part) -> StoredObject:
         return await call.store.get_object(call.name_of(part.record_name, PARTS))
 
     try:
@@ -231,8 +231,8 @@ async def _open_parts(call: Call, parts: Sequence[Part]) -> list[Found]:
 
 
 async def _enter(
-    call: Call, found: Found, parts: Sequence[Part], *, forgotten: bool = False
-) -> Found:
+    call: Call, found: StoredObject, parts: Sequence[Part], *, forgotten: bool = False
+) -> StoredObject:
     """Mark the upload `completing` with its choice of parts; the condition is looked at first.
 
     Another choice that was never completed is given up. `forgotten`: it began so long ago that nobody knows how far it
@@ -271,7 +271,9 @@ async def _give_up(call: Call, request: str) -> bool:
         return False  # it was given up before, by who then died; or its object has gone
 
 
-async def _compose(call: Call, found: Found, pieces: Sequence[Found], draft: Draft) -> Found | None:
+async def _compose(
+    call: Call, found: StoredObject, pieces: Sequence[StoredObject], draft: Draft
+) -> StoredObject | None:
     """Write the object, once; None when that was done before, and it has been replaced or deleted since.
 
     Raises PreconditionFailed, NoSuchUpload, UnknownOutcome("Forgotten").
@@ -298,7 +300,7 @@ async def _compose(call: Call, found: Found, pieces: Sequence[Found], draft: Dra
         raise no_such_upload(call.query["uploadId"]) from None  # its parts go already
 
 
-async def _current(call: Call) -> Found | None:
+async def _current(call: Call) -> StoredObject | None:
     try:
         return await call.store.get_object(call.where)
     except NotFound as error:
@@ -307,7 +309,7 @@ async def _current(call: Call) -> Found | None:
         return None
 
 
-async def _composed(call: Call, upload_id: str) -> Found | None:
+async def _composed(call: Call, upload_id: str) -> StoredObject | None:
     """The object at the key, if it came from this upload."""
     found = await _current(call)
     if found is not None and found.record.attributes.get(upload.UPLOAD_ID) == upload_id:

@@ -13,7 +13,7 @@ from core.errors import NotFound, PreconditionFailed
 from core.http.server import Response
 from proxy.access.condition import request_tag_conditions
 from proxy.archive_names import ARCHIVE
-from proxy.bucket_directory import Place
+from proxy.bucket_directory import BucketLocation
 from proxy.encryption.bucket_default import default_of
 from proxy.s3 import (
     access,
@@ -38,7 +38,7 @@ from proxy.s3.versioning import headers_of, shown, version_named
 from proxy.s3.xml import document, element
 from proxy.snapshot import Snapshot
 from store.decision import unchanged
-from store.record import STORAGE_CLASS, BodyDigest, Draft, Found, ObjectName
+from store.record import STORAGE_CLASS, BodyDigest, Draft, ObjectName, StoredObject
 from store.versions import ATTRIBUTE as VERSIONING
 
 COPY = "COPY"
@@ -89,7 +89,9 @@ async def open_copy_source(call: Call) -> Source:
     return source
 
 
-async def with_source(call: Call, work: Callable[[Source], Awaitable[Found]]) -> Found:
+async def with_source(
+    call: Call, work: Callable[[Source], Awaitable[StoredObject]]
+) -> StoredObject:
     """Do `work` on the source; again with the new one when it was replaced meanwhile."""
     for _ in range(TRIES_MAX):
         source = await open_copy_source(call)
@@ -117,7 +119,7 @@ async def copy_object(call: Call) -> Response:
 
     copied: list[tuple[str, str]] = []
 
-    async def work(source: Source) -> Found:
+    async def work(source: Source) -> StoredObject:
         copied[:] = source_headers(source)
         _check_source(call, source, changes=replace or _changes(call, algorithm))
         if not replace_tags:
@@ -156,7 +158,7 @@ async def _allow_tags(call: Call, source: Source) -> None:
     else:
         action = "s3:GetObjectVersionTagging"
     attributes = await call.store.container_attributes(where.account, where.container)
-    place = Place(where.account, attributes)
+    place = BucketLocation(where.account, attributes)
     await require(call, action, place, Snapshot(call.store, where, version_id, tagged))
     request_values = call.told
     call.told = {**request_values, **request_tag_conditions(kept)}
@@ -227,7 +229,9 @@ def _attributes(
     }
 
 
-async def _store(call: Call, source: Source, draft: Draft, algorithm: Algorithm | None) -> Found:
+async def _store(
+    call: Call, source: Source, draft: Draft, algorithm: Algorithm | None
+) -> StoredObject:
     """Name the source's bytes, or stream them when they must be read."""
     keeps_old_version = VERSIONING in call.settings or ARCHIVE in call.settings
     if source.found.where != call.where or source.large is not None or keeps_old_version:

@@ -30,7 +30,7 @@ CHILDREN = frozenset(
 VARY = ("Vary", "Origin, Access-Control-Request-Headers, Access-Control-Request-Method")
 
 
-class Question(NamedTuple):
+class CorsRequest(NamedTuple):
     """What a browser says of a page's request. `headers`: names in lower case, as a preflight lists them."""
 
     origin: str
@@ -55,7 +55,7 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
                 return "*" if pattern == "*" else origin
         return ""
 
-    def fits(self, question: Question) -> bool:
+    def fits(self, question: CorsRequest) -> bool:
         """Whether it allows what a page asks."""
         if question.method not in self.methods or not self.allowed_origin(question.origin):
             return False
@@ -63,7 +63,7 @@ class Rule(msgspec.Struct, frozen=True, omit_defaults=True):
         return all(any(_fits(pattern, name) for pattern in allowed) for name in question.headers)
 
 
-def question_of(method: str, headers: Mapping[bytes, bytes]) -> Question | None:
+def question_of(method: str, headers: Mapping[bytes, bytes]) -> CorsRequest | None:
     """What a request asks for its page; None without an origin. A preflight names the method it is about."""
     origin = headers.get(b"origin")
     if origin is None:
@@ -71,10 +71,10 @@ def question_of(method: str, headers: Mapping[bytes, bytes]) -> Question | None:
     wanted = headers.get(b"access-control-request-method")
     listed = headers.get(b"access-control-request-headers", b"").decode("latin-1").lower()
     names = tuple(name.strip() for name in listed.split(",") if name.strip())
-    return Question(header_text(origin), wanted.decode("latin-1") if wanted else method, names)
+    return CorsRequest(header_text(origin), wanted.decode("latin-1") if wanted else method, names)
 
 
-def answer_headers(rules: Sequence[Rule], question: Question) -> list[tuple[str, str]] | None:
+def answer_headers(rules: Sequence[Rule], question: CorsRequest) -> list[tuple[str, str]] | None:
     """What the answer tells the browser by the first rule that fits; None when none does."""
     if len(question.headers) > REQUESTED_HEADERS_MAX:
         return None

@@ -7,13 +7,13 @@ from typing import NamedTuple
 
 from core.errors import RingstackError
 from core.http.server import Response
-from proxy.authorization import is_own, write_context
+from proxy.authorization import is_allowed_by_role, write_context
 from proxy.s3 import checksum
 from proxy.s3.authorization import Told, at_commit, require
 from proxy.s3.call import Call, xml_response
 from proxy.s3.condition import WriteCondition, entry_condition
 from proxy.s3.errors import S3Error, of_failure
-from proxy.s3.object import Gone, delete_one, wants_bypass
+from proxy.s3.object import DeleteResult, delete_one, wants_bypass
 from proxy.s3.route import check_key
 from proxy.s3.versioning import shown, version_named
 from proxy.s3.xml import Node, document, element
@@ -39,7 +39,7 @@ class Outcome(NamedTuple):
 
     entry: Entry
     error: S3Error | None
-    gone: Gone = Gone()
+    gone: DeleteResult = DeleteResult()
 
 
 async def delete_objects(call: Call) -> Response:
@@ -55,7 +55,7 @@ async def delete_objects(call: Call) -> Response:
     if not 1 <= len(entries) <= ENTRIES_MAX:
         raise S3Error("MalformedXML")
     quiet = (node.value("Quiet") or "").strip().lower() == "true"
-    if is_own(
+    if is_allowed_by_role(
         call.identity, call.account, "s3:DeleteObject"
     ):  # others do not learn whether it is there
         await call.store.get_container(call.account, call.bucket)
@@ -108,10 +108,10 @@ async def _delete_key(call: Call, entries: Sequence[Entry]) -> list[Outcome]:
     results = await _delete_versions(call, entries[0].key, list(batch.values()))
     for (index, request), result in zip(batch.items(), results, strict=True):
         if not isinstance(result, RingstackError):
-            gone = Gone(request.version_id, result.is_marker)
+            gone = DeleteResult(request.version_id, result.is_marker)
             outcomes[index] = Outcome(entries[index], None, gone)
         elif result.code == "NoSuchVersion":  # Deleting a missing version succeeds.
-            outcomes[index] = Outcome(entries[index], None, Gone(request.version_id))
+            outcomes[index] = Outcome(entries[index], None, DeleteResult(request.version_id))
         else:
             outcomes[index] = Outcome(entries[index], of_failure(result))
     return [outcomes[index] for index in range(len(entries))]

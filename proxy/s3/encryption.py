@@ -17,9 +17,9 @@ from collections.abc import Mapping
 from core.errors import PreconditionFailed
 from core.http.server import Response, header_text
 from proxy.encryption import bucket_default
-from proxy.encryption.bucket_default import Default
+from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method, name_of, seal_of
-from proxy.encryption.store import Asked, EncryptedStore, key_required
+from proxy.encryption.store import EncryptedStore, SseParameters, key_required
 from proxy.s3.authorization import reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error, invalid_argument, not_implemented
@@ -27,7 +27,7 @@ from proxy.s3.versioning import version_of
 from proxy.s3.xml import Node, document, element, optional
 from store import object_lock
 from store.contract import Store
-from store.record import Found, ObjectRecord
+from store.record import ObjectRecord, StoredObject
 
 SSE = "x-amz-server-side-encryption"
 _KEY_ID = f"{SSE}-aws-kms-key-id"
@@ -80,7 +80,9 @@ def store_of(store: Store, operation: str, headers: Mapping[bytes, bytes]) -> St
         )
     if key:
         method = Method(CUSTOMER, customer_key=key)
-    return store.for_request(Asked(method, source_key if b"x-amz-copy-source" in headers else key))
+    return store.for_request(
+        SseParameters(method, source_key if b"x-amz-copy-source" in headers else key)
+    )
 
 
 def _text(headers: Mapping[bytes, bytes], name: str) -> str | None:
@@ -181,7 +183,7 @@ def is_asked(call: Call) -> bool:
 # -- objects -------------------------------------------------------------------------------------
 
 
-async def check_source(call: Call, found: Found) -> None:
+async def check_source(call: Call, found: StoredObject) -> None:
     """See that a request has the key of what it reads, and has none when there is none. Raises InvalidRequest, AccessDenied."""
     sealed = seal_of(found.record.attributes)
     store = call.store
@@ -197,7 +199,7 @@ async def check_source(call: Call, found: Found) -> None:
     await store.check_key(found)
 
 
-async def enter_upload(call: Call, upload: Found, number: int) -> None:
+async def enter_upload(call: Call, upload: StoredObject, number: int) -> None:
     """From here on the call's store writes a part of an upload. Raises InvalidRequest when the keys of both differ."""
     store = call.store
     sealed = seal_of(upload.record.attributes)
@@ -229,7 +231,7 @@ def shown(store: Store, record: ObjectRecord) -> list[tuple[str, str]]:
     sealed = seal_of(record.attributes)
     if sealed is None:
         return []
-    asked = store.asked if isinstance(store, EncryptedStore) else Asked()
+    asked = store.asked if isinstance(store, EncryptedStore) else SseParameters()
     if sealed.kind == CUSTOMER:
         key = asked.read_key if asked.method is None else asked.method.customer_key
         headers = [(_CUSTOMER + "algorithm", AES256)]
@@ -334,7 +336,7 @@ async def delete_bucket_encryption(call: Call) -> Response:
     return Response(204)
 
 
-def rule_of(node: Node) -> Default:
+def rule_of(node: Node) -> BucketEncryption:
     """The one rule of a configuration. Raises MalformedXML, InvalidArgument, NotImplemented."""
     rule = node.only("Rule").one("Rule")
     if rule is None:
@@ -360,7 +362,7 @@ def rule_of(node: Node) -> Default:
     blocked = [one.text.strip() for one in types.only("EncryptionType").children] if types else []
     if bucket_key not in {"true", "false"} or set(blocked) not in ({CUSTOMER}, {NOTHING}, set()):
         raise S3Error("MalformedXML")
-    return Default(
+    return BucketEncryption(
         algorithm,
         key_id,
         bucket_key == "true",

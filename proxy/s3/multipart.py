@@ -28,11 +28,11 @@ from store.record import (
     UPLOADS,
     BodyDigest,
     Draft,
-    Found,
     ListQuery,
     ObjectName,
     ObjectRecord,
     ObjectRow,
+    StoredObject,
 )
 
 CONCURRENT_MAX = 16
@@ -85,7 +85,7 @@ async def create_upload(call: Call) -> Response:
     )
 
 
-async def find_upload(call: Call, *, states: Collection[str] = (upload.OPEN,)) -> Found:
+async def find_upload(call: Call, *, states: Collection[str] = (upload.OPEN,)) -> StoredObject:
     """The upload that the query names, in one of `states`. Raises NoSuchUpload."""
     upload_id = call.query.get("uploadId", "")
     if not upload.is_id(upload_id):
@@ -154,7 +154,7 @@ async def _new_part(call: Call, number: int) -> ObjectName:
     return call.name_of(upload.part_name(upload_id, number, rank, nonce), PARTS)
 
 
-async def _confirm_part(call: Call, part: Found) -> None:
+async def _confirm_part(call: Call, part: StoredObject) -> None:
     """A part that landed after its upload ended is taken away again. Raises NoSuchUpload.
 
     Unless the completion has chosen it: then somebody knows it, who was answered what had been sent again.
@@ -179,7 +179,7 @@ async def upload_part_copy(call: Call) -> Response:
 
     copied: list[tuple[str, str]] = []
 
-    async def work(source: Source) -> Found:
+    async def work(source: Source) -> StoredObject:
         copied[:] = source_headers(source)
         span = Span(0, source.size) if header is None else copy_span(header, source.size)
         if span.length > PUT_BYTES_MAX:
@@ -201,7 +201,9 @@ async def upload_part_copy(call: Call) -> Response:
     )
 
 
-async def _store_copy(call: Call, source: Source, span: Span, of: Found, *, number: int) -> Found:
+async def _store_copy(
+    call: Call, source: Source, span: Span, of: StoredObject, *, number: int
+) -> StoredObject:
     await call.room(span.length, part=True)
     where = await _new_part(call, number)
     algorithm, value = upload.algorithm_of(of.record.attributes), ""
@@ -269,7 +271,7 @@ async def _discard_parts(call: Call, names: Sequence[str]) -> None:
 
 
 async def clear(
-    call: Call, found: Found, rows: Sequence[ObjectRow], taken: Collection[str] = ()
+    call: Call, found: StoredObject, rows: Sequence[ObjectRow], taken: Collection[str] = ()
 ) -> bool:
     """Delete the part records and then the upload record; False when that was no longer as found, or gone.
 

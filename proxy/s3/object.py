@@ -18,7 +18,13 @@ from proxy.s3 import (
     tagging,
     xml,
 )
-from proxy.s3.authorization import allow_told, at_commit, may, reauthorize, require_addressed
+from proxy.s3.authorization import (
+    at_commit,
+    authorize_with_body,
+    may,
+    reauthorize,
+    require_addressed,
+)
 from proxy.s3.call import Call, http_date, xml_response
 from proxy.s3.condition import delete_condition, read_condition, write_condition
 from proxy.s3.errors import S3Error, check_header_value, invalid_argument
@@ -242,7 +248,7 @@ async def delete_object(call: Call) -> Response:
     return Response(204, headers)
 
 
-class Gone(NamedTuple):
+class DeleteResult(NamedTuple):
     """What a deletion has removed or made: a version (None where none are kept), or a marker."""
 
     version_id: bytes | None = None
@@ -251,19 +257,23 @@ class Gone(NamedTuple):
 
 async def delete_one(
     call: Call, key: str, version_id: bytes | None, check: Check | None, *, bypass: bool = False
-) -> Gone:
+) -> DeleteResult:
     """Delete an object of the bucket, or remove a version; what is not there counts as done. Raises S3Error, RingstackError."""
     where = call.name_of(key)
     try:
         if version_id is None:
             marker = await call.store.delete_object(where, check=check)
-            return Gone() if marker is None else Gone(marker.version_id, is_marker=True)
+            return (
+                DeleteResult()
+                if marker is None
+                else DeleteResult(marker.version_id, is_marker=True)
+            )
         gone = await call.store.delete_version(where, version_id, check=check, bypass_lock=bypass)
     except NotFound as error:
         if error.code == "NoSuchContainer":
             raise
-        return Gone(version_id)
-    return Gone(version_id, gone.is_marker)
+        return DeleteResult(version_id)
+    return DeleteResult(version_id, gone.is_marker)
 
 
 def wants_bypass(call: Call) -> bool:
@@ -295,7 +305,7 @@ async def put_object_tagging(call: Call) -> Response:
     async def read() -> str:
         return tagging.of_document(await call.document("Tagging"), tagging.OBJECT_TAGS_MAX)
 
-    kept = await allow_told(call, "PutObjectTagging", read(), request_tag_conditions)
+    kept = await authorize_with_body(call, "PutObjectTagging", read(), request_tag_conditions)
     return Response(200, await _set_tags(call, kept))
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from core.http.server import Response
 from proxy.s3 import lock
-from proxy.s3.authorization import allow_told, reauthorize
+from proxy.s3.authorization import authorize_with_body, reauthorize
 from proxy.s3.call import Call, xml_response
 from proxy.s3.errors import S3Error
 from proxy.s3.metadata import redraft
@@ -54,7 +54,7 @@ async def put_object_retention(call: Call) -> Response:
     async def read() -> dict[str, str]:
         return lock.of_retention(await call.document("Retention"), now_us)
 
-    wanted = await allow_told(
+    wanted = await authorize_with_body(
         call, "PutObjectRetention", read(), lambda said: lock.told(said, now_us)
     )
     bypass = await may_bypass(call, version_of(call.query))
@@ -74,7 +74,9 @@ async def put_object_legal_hold(call: Call) -> Response:
     async def read() -> dict[str, str]:
         return {rules.HOLD: lock.of_hold(await call.document("LegalHold"))}
 
-    wanted = await allow_told(call, "PutObjectLegalHold", read(), lambda said: lock.told(said, 0))
+    wanted = await authorize_with_body(
+        call, "PutObjectLegalHold", read(), lambda said: lock.told(said, 0)
+    )
     return await _change(call, (rules.HOLD,), wanted)
 
 

@@ -39,7 +39,7 @@ from proxy.s3.sigv4 import parse_time
 from proxy.s3.storage_class import Policies
 from proxy.s3.versioning import headers_of
 from proxy.s3.xml import document, echo, element, parse, url_encoded
-from store.record import BodyDigest, Draft, Found
+from store.record import BodyDigest, Draft, StoredObject
 
 _HEADERS = ("cache-control", "content-disposition", "content-encoding", "expires")
 # fields of S3's that count under the names of headers
@@ -178,7 +178,7 @@ def _kept(name: str) -> bool:
 
 async def _store(
     call: Call, form: Form, first: list[bytes], *, length: LengthRange | None, draft: Draft
-) -> Found:
+) -> StoredObject:
     headers = {name.encode("utf-8", "replace"): v.encode() for name, v in form.fields.items()}
     announced = checksum.of_headers(headers)
     algorithm = None if announced is None else announced[0]
@@ -249,7 +249,7 @@ async def _file(
     form.finish()
 
 
-def _answer(call: Call, fields: Mapping[str, str], key: str, found: Found) -> Response:
+def _answer(call: Call, fields: Mapping[str, str], key: str, found: StoredObject) -> Response:
     """What success_action_redirect and success_action_status ask for."""
     etag = f'"{found.record.etag}"'
     location = f"{call.site}/{url_encoded(f'{call.bucket}/{key}')}"

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator
 
 from core.errors import Conflict, NotFound
 from proxy import large_objects
-from proxy.bucket_directory import Place
+from proxy.bucket_directory import BucketLocation
 from proxy.s3 import encryption
 from proxy.s3.authorization import require
 from proxy.s3.call import Call, http_date
@@ -19,7 +19,7 @@ from proxy.s3.versioning import marker_headers
 from proxy.snapshot import Snapshot
 from store.contract import Store
 from store.object_lock import ELSEWHERE
-from store.record import Found, ObjectRecord
+from store.record import ObjectRecord, StoredObject
 
 
 class Source:
@@ -27,7 +27,9 @@ class Source:
 
     __slots__ = ("etag", "found", "large", "record", "size", "store")
 
-    def __init__(self, store: Store, found: Found, whole: large_objects.LargeObject | None) -> None:
+    def __init__(
+        self, store: Store, found: StoredObject, whole: large_objects.LargeObject | None
+    ) -> None:
         self.store = store
         self.found = found
         # a link shows what its target is
@@ -53,7 +55,7 @@ async def open_source(call: Call, snapshot: Snapshot) -> Source:
     async def permit(target: Snapshot) -> None:
         where = target.where
         attributes = await call.store.container_attributes(where.account, where.container)
-        place = Place(where.account, attributes)
+        place = BucketLocation(where.account, attributes)
         action = "s3:GetObject" if where.name else "s3:ListBucket"
         if target.version_id is not None:
             action = "s3:GetObjectVersion"
@@ -69,7 +71,7 @@ async def open_source(call: Call, snapshot: Snapshot) -> Source:
     return Source(call.store, found, whole)
 
 
-async def find(call: Call, snapshot: Snapshot) -> Found:
+async def find(call: Call, snapshot: Snapshot) -> StoredObject:
     """The record of an object or version. Raises NotFound, and MethodNotAllowed for a version that is a marker."""
     found = await snapshot.read()
     if found.record.is_marker:

@@ -13,7 +13,7 @@ from urllib.parse import quote
 
 from core.errors import NotFound, RingstackError
 from core.http.server import Request, Response
-from proxy.bucket_directory import Directory, Place
+from proxy.bucket_directory import BucketLocation, Directory
 from proxy.caller import NOBODY, Identity
 from proxy.s3 import metadata, website
 from proxy.s3 import object as object_
@@ -43,7 +43,7 @@ class Site(NamedTuple):
     """The bucket that a request reaches."""
 
     name: str
-    place: Place
+    place: BucketLocation
     website: Website
 
 

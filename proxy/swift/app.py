@@ -16,7 +16,7 @@ import msgspec
 from core.env import Env
 from core.errors import Refused, Unavailable
 from core.http.server import Request, Response
-from proxy.authenticator import Gate
+from proxy.authenticator import Authenticator
 from proxy.swift import (
     account,
     bulk,
@@ -30,8 +30,8 @@ from proxy.swift import (
     tempurl_handler,
 )
 from proxy.swift import object as objects
-from proxy.swift.auth import LOGIN_PATHS, Authority, authorise
-from proxy.swift.call import Call, Site
+from proxy.swift.auth import LOGIN_PATHS, SwiftAuth, authorise
+from proxy.swift.call import Call, SwiftContext
 from proxy.swift.errors import HTML, TEXT, SwiftError, response_of, status_page
 from proxy.swift.names import parse_path
 from proxy.swift.query import parse_query
@@ -88,12 +88,12 @@ class SwiftFront:
         self,
         store: Store,
         env: Env,
-        gate: Gate,
+        gate: Authenticator,
         *,
         is_useful: Callable[[], bool] = lambda: True,
     ) -> None:
-        self._site = Site(store, env, gate)
-        self._authority = Authority(self._site, gate)
+        self._site = SwiftContext(store, env, gate)
+        self._authority = SwiftAuth(self._site, gate)
         self._is_useful = is_useful
         self._info = msgspec.json.encode(info.capabilities(store.policies))
 

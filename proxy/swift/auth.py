@@ -16,25 +16,25 @@ from core.http.server import Request, Response
 from proxy.access import actions
 from proxy.access.condition import UNKNOWN, request_tag_conditions
 from proxy.access.principal import ACCOUNT_PREFIX
-from proxy.authenticator import Gate
+from proxy.authenticator import Authenticator
 from proxy.authorization import (
     LISTING_UNKNOWN,
-    Answer,
-    Asker,
+    AccessRequester,
+    AuthorizationResult,
     Context,
-    ask,
+    authorize,
     context_of,
     groups_in,
-    is_bound,
+    is_restricted,
     with_reauthorization,
     write_context,
 )
-from proxy.bucket_directory import Place
+from proxy.bucket_directory import BucketLocation
 from proxy.caller import NOBODY, Identity
 from proxy.large_objects import Permit
 from proxy.snapshot import Snapshot
 from proxy.swift import account_acl, settings
-from proxy.swift.call import Call, Site
+from proxy.swift.call import Call, SwiftContext
 from proxy.swift.errors import HTML, SwiftError, status_page
 from proxy.swift.names import quoted, split_pair
 from proxy.swift.query import SLASH, prefix_of
@@ -55,10 +55,10 @@ def unauthorized(account: str) -> SwiftError:
     return SwiftError(401, headers=[("Www-Authenticate", f'Swift realm="{realm}"')])
 
 
-class Authority:
+class SwiftAuth:
     """Logs in, verifies tokens and decides."""
 
-    def __init__(self, site: Site, gate: Gate) -> None:
+    def __init__(self, site: SwiftContext, gate: Authenticator) -> None:
         self._site = site
         self._gate = gate
 
@@ -189,7 +189,7 @@ async def _is_unbound(call: Call) -> bool:
         call.settings = await call.store.container_attributes(call.account, call.container)
     except Refused:
         return True  # it is missing, or cannot be: the handler says so
-    return not is_bound(call.settings)
+    return not is_restricted(call.settings)
 
 
 async def account_grant(call: Call, account: str) -> account_acl.Grant:
@@ -319,7 +319,7 @@ async def _require_until_commit(
 
 async def _require(
     call: Call, action: str, target: Snapshot, conditions: Context | None = None
-) -> list[Answer]:
+) -> list[AuthorizationResult]:
     """Authorize an action on an object or a container, and return the answers that allow it.
 
     `conditions` adds values for policy condition keys. Raises SwiftError 401 or 403.
@@ -335,18 +335,18 @@ async def _require(
         raise denied(call) from None
     if container == call.container and account == call.account:
         call.settings = attributes
-    if may and not is_bound(attributes):
+    if may and not is_restricted(attributes):
         return []
-    place = Place(account, attributes)
+    place = BucketLocation(account, attributes)
 
-    async def asked(identity: Identity) -> Answer:
-        asker = Asker(
+    async def asked(identity: Identity) -> AuthorizationResult:
+        asker = AccessRequester(
             identity,
             call.header(b"referer") or "",
             lambda: {**_context(call, action, target), **(conditions or {})},
             call.site.accounts,
         )
-        return await ask(call.store, asker, action, place, target)
+        return await authorize(call.store, asker, action, place, target)
 
     member = Identity("", account, operator=is_write)  # whom the account lets act for it
     answer = await asked(member if call.scope is not None else _known(call, account))

@@ -18,7 +18,7 @@ from proxy.snapshot import Snapshot
 from proxy.swift import extract_archive, slo, version
 from proxy.swift.accept import PLAIN
 from proxy.swift.auth import at_commit, authorise_end, authorise_in, denied
-from proxy.swift.bulk_result import Tally
+from proxy.swift.bulk_result import BulkResult
 from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError, status_line
 from proxy.swift.info import BULK_DELETES_MAX, BULK_FAILURES_MAX
@@ -51,7 +51,7 @@ async def _delete_many(call: Call) -> Report:
     if kind and not kind.startswith(PLAIN):
         raise SwiftError(406)
     names = await read_names(call)
-    tally = Tally(BULK_FAILURES_MAX)
+    tally = BulkResult(BULK_FAILURES_MAX)
     await delete_names(call, [n for n in names if "/" in n.strip("/")], tally)
     await delete_names(call, [n for n in names if "/" not in n.strip("/")], tally)
     return tally.deletes()
@@ -83,7 +83,7 @@ async def read_names(call: Call) -> list[str]:
             return names
 
 
-async def delete_names(call: Call, names: Sequence[str], tally: Tally) -> None:
+async def delete_names(call: Call, names: Sequence[str], tally: BulkResult) -> None:
     """Delete objects or containers, some at a time."""
     for start in range(0, len(names), CONCURRENCY):
         if tally.full:
@@ -92,7 +92,7 @@ async def delete_names(call: Call, names: Sequence[str], tally: Tally) -> None:
         await asyncio.gather(*(_delete_one(call, name, tally) for name in group))
 
 
-async def _delete_one(call: Call, path: str, tally: Tally) -> None:
+async def _delete_one(call: Call, path: str, tally: BulkResult) -> None:
     try:
         container, _, name = path.lstrip("/").partition("/")
         if not is_name(path) or not container:
@@ -121,7 +121,7 @@ async def delete_large(call: Call) -> Response:
 
 
 async def _delete_large(call: Call) -> Report:
-    tally = Tally(BULK_FAILURES_MAX)
+    tally = BulkResult(BULK_FAILURES_MAX)
     own = f"/{call.container}/{call.name}"
     try:
         found = await call.snapshot().read()

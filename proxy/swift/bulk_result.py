@@ -10,7 +10,7 @@ from proxy.swift.names import quoted
 from proxy.swift.report import Report
 
 
-class Tally:
+class BulkResult:
     """What a bulk request has done so far."""
 
     def __init__(self, failures_max: int) -> None:

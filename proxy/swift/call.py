@@ -1,6 +1,6 @@
 """One request on its way through the dialect: who asks, for what, and what serves it.
 
-`Site` is what all requests of a process share; `Call` is one request after its path and query were
+`SwiftContext` is what all requests of a process share; `Call` is one request after its path and query were
 parsed. Handlers take a `Call` and return a `Response`; nothing else is passed around.
 """
 
@@ -12,7 +12,7 @@ from typing import NamedTuple
 from core.env import Env
 from core.http.server import Request
 from proxy.accounts import Accounts
-from proxy.authorization import Answer
+from proxy.authorization import AuthorizationResult
 from proxy.caller import Identity
 from proxy.quota import Quotas
 from proxy.snapshot import Snapshot
@@ -23,7 +23,7 @@ from store.contract import Store
 from store.record import ObjectName
 
 
-class Site:
+class SwiftContext:
     """What every request shares: the store, the outside world, names of policies."""
 
     def __init__(self, store: Store, env: Env, accounts: Accounts) -> None:
@@ -74,7 +74,7 @@ class Call:
     )
 
     def __init__(
-        self, site: Site, request: Request, target: Target, params: Mapping[str, str]
+        self, site: SwiftContext, request: Request, target: Target, params: Mapping[str, str]
     ) -> None:
         self.site = site
         self.store = site.store
@@ -95,7 +95,7 @@ class Call:
         self.settings: Mapping[str, str] = EMPTY
         self.grants: dict[str, Grant] = {}  # what ACLs of accounts give the caller
         # Permissions to check again when a change of the object commits
-        self.answers: dict[ObjectName, list[Answer]] = {}
+        self.answers: dict[ObjectName, list[AuthorizationResult]] = {}
         self._snapshot: Snapshot | None = None
         self.now_us = site.env.wall_us()
 

@@ -25,7 +25,7 @@ from proxy.swift.timestamp import http_date
 from proxy.swift.version import find
 from proxy.swift.versioning import headers_of, version_of
 from store.decision import unchanged
-from store.record import BodyDigest, Draft, Found, ObjectName
+from store.record import BodyDigest, Draft, ObjectName, StoredObject
 
 TRIES_MAX = 5
 TAGS, CHECKSUM = "s3:tags", "s3:checksum-"  # of the other dialect
@@ -60,14 +60,14 @@ async def put_copy(call: Call) -> Response:
     return await _copy(call, source, await _source(call, source))
 
 
-async def _source(call: Call, where: ObjectName) -> Found:
+async def _source(call: Call, where: ObjectName) -> StoredObject:
     """The source, or the version of it that `version-id` names, if the caller may read it; it is looked at before the destination is."""
     snapshot = Snapshot(call.store, where, version_of(call.params))
     await authorise_in(call, snapshot, "GET")
     return await find(call, snapshot)
 
 
-async def _copy(call: Call, where: ObjectName, found: Found) -> Response:
+async def _copy(call: Call, where: ObjectName, found: StoredObject) -> Response:
     """Copy what was found at a name, or what replaced it meanwhile."""
     for _ in range(TRIES_MAX):
         try:
@@ -79,7 +79,7 @@ async def _copy(call: Call, where: ObjectName, found: Found) -> Response:
     raise SwiftError(409, "The source keeps changing while it is copied.")
 
 
-async def _copy_found(call: Call, where: ObjectName, found: Found) -> Response:
+async def _copy_found(call: Call, where: ObjectName, found: StoredObject) -> Response:
     check_object(call.name)
     if LINK in found.record.attributes and call.params.get("symlink") != "get":
         found = await symlink.resolve(call, found)
@@ -101,7 +101,7 @@ async def _copy_found(call: Call, where: ObjectName, found: Found) -> Response:
     return response
 
 
-def _plan(call: Call, found: Found, *, keep_dlo: bool) -> Draft:
+def _plan(call: Call, found: StoredObject, *, keep_dlo: bool) -> Draft:
     """What the copy shall be, but for its etag and size."""
     record = found.record
     asked = metadata.object_attributes(call.headers)
@@ -133,7 +133,7 @@ def _plan(call: Call, found: Found, *, keep_dlo: bool) -> Draft:
     return Draft(content_type, attributes, expires_s)
 
 
-def _copied(where: ObjectName, found: Found, plan: Draft) -> list[tuple[str, str]]:
+def _copied(where: ObjectName, found: StoredObject, plan: Draft) -> list[tuple[str, str]]:
     headers = [
         ("X-Copied-From-Account", quoted(where.account)),
         ("X-Copied-From", quoted(f"{where.container}/{where.name}")),
@@ -142,14 +142,16 @@ def _copied(where: ObjectName, found: Found, plan: Draft) -> list[tuple[str, str
     return headers + metadata.meta_headers("object", plan.attributes)
 
 
-async def _copy_manifest(call: Call, found: Found, plan: Draft) -> Response:
+async def _copy_manifest(call: Call, found: StoredObject, plan: Draft) -> Response:
     """Put the same manifest again, with all its segments looked at anew."""
     segments = await LargeObject(call.store, found, permit=None, depth=0).segments()
     wanted = manifest.parse(manifest.raw(segments), (call.container, call.name))
     return await slo.store(call, wanted, plan, "")
 
 
-async def _copy_body(call: Call, found: Found, plan: Draft, *, manifest_only: bool) -> Response:
+async def _copy_body(
+    call: Call, found: StoredObject, plan: Draft, *, manifest_only: bool
+) -> Response:
     record = found.record
     large = None
     if not manifest_only and LINK not in record.attributes:
@@ -192,7 +194,7 @@ async def _copy_body(call: Call, found: Found, plan: Draft, *, manifest_only: bo
 
 
 def _read(
-    call: Call, found: Found, large: LargeObject | None, start: int, length: int
+    call: Call, found: StoredObject, large: LargeObject | None, start: int, length: int
 ) -> AsyncIterator[bytes]:
     if large is not None:
         return large.read(start, length)
@@ -200,7 +202,7 @@ def _read(
 
 
 async def _span(
-    call: Call, found: Found, large: LargeObject | None, size: int
+    call: Call, found: StoredObject, large: LargeObject | None, size: int
 ) -> ranges.Span | None:
     """Part of the source that Range or part-number choose; None for all of it."""
     if "part-number" in call.params and (large is not None or found.record.parts):

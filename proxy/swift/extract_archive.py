@@ -15,7 +15,7 @@ from core.http.server import BodyTruncated, Response
 from proxy.snapshot import Snapshot
 from proxy.swift import draft, metadata, tar_reader
 from proxy.swift.auth import at_commit, authorise_in, require_owner
-from proxy.swift.bulk_result import Tally
+from proxy.swift.bulk_result import BulkResult
 from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError, status_line
 from proxy.swift.info import ARCHIVE_CONTAINERS_MAX, ARCHIVE_FAILURES_MAX
@@ -58,7 +58,7 @@ class Unpacker:
         self._base = "/".join(part for part in (call.container, call.name.rstrip("/")) if part)
         attributes = metadata.object_attributes(call.headers)
         self._plan = Draft("", attributes, draft.expiry_of(call.headers, call.now_us))
-        self._tally = Tally(ARCHIVE_FAILURES_MAX)
+        self._tally = BulkResult(ARCHIVE_FAILURES_MAX)
         self._made: dict[str, bool] = {}  # containers seen, and whether they are new
         self._created = 0
 

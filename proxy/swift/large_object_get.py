@@ -22,19 +22,19 @@ from proxy.swift.call import Call
 from proxy.swift.errors import SwiftError
 from proxy.swift.names import quoted
 from proxy.swift.object_response import Source, deliver
-from store.record import Found, ObjectRecord
+from store.record import ObjectRecord, StoredObject
 
 MANIFEST_TYPE = "application/json; charset=utf-8"
 Headers = list[tuple[str, str]]
 
 
-def is_assembled(found: Found) -> bool:
+def is_assembled(found: StoredObject) -> bool:
     """The record is no plain object."""
     record = found.record
     return SLO in record.attributes or DLO in record.attributes or bool(record.parts)
 
 
-async def get(call: Call, found: Found, headers: Headers) -> Response:
+async def get(call: Call, found: StoredObject, headers: Headers) -> Response:
     """GET or HEAD. `headers` are those of the record, the first of them its etag."""
     record = found.record
     if SLO in record.attributes:
@@ -49,7 +49,7 @@ async def get(call: Call, found: Found, headers: Headers) -> Response:
     return await _whole(call, large, headers, (large.digest,), one_range=True)
 
 
-def stored_source(call: Call, found: Found, content_type: str) -> Source:
+def stored_source(call: Call, found: StoredObject, content_type: str) -> Source:
     """The manifest itself."""
     record = found.record
     read = functools.partial(call.store.read, found)
@@ -85,7 +85,7 @@ async def _whole(
 # -- static ------------------------------------------------------------------------------------
 
 
-async def _static(call: Call, found: Found, headers: Headers) -> Response:
+async def _static(call: Call, found: StoredObject, headers: Headers) -> Response:
     record = found.record
     headers.append(("X-Static-Large-Object", "True"))
     large = LargeObject(call.store, found, permit=reader(call), depth=0)
@@ -104,7 +104,7 @@ async def _static(call: Call, found: Found, headers: Headers) -> Response:
 
 
 def _document(
-    call: Call, found: Found, headers: Headers, body: bytes, *, content_type: str
+    call: Call, found: StoredObject, headers: Headers, body: bytes, *, content_type: str
 ) -> Response:
     etag = hashlib.md5(body, usedforsecurity=False).hexdigest()
     headers[0] = ("Etag", etag)
@@ -173,7 +173,7 @@ class _Parts(LargeObject):
         return self._store.read(self.found, start, length)
 
 
-async def _multipart(call: Call, found: Found, headers: Headers) -> Response:
+async def _multipart(call: Call, found: StoredObject, headers: Headers) -> Response:
     record = found.record
     headers.append(("X-Static-Large-Object", "True"))
     if call.params.get("multipart-manifest") == "get":

@@ -23,7 +23,7 @@ PATH_KEYS = frozenset({"path", "etag", "size_bytes", "range"})
 DATA_KEYS = frozenset({"data"})
 
 
-class Wanted(NamedTuple):
+class ManifestItem(NamedTuple):
     """A checked item: `path` as container and object, or `data`; `span` as asked for, or None."""
 
     path: str
@@ -39,7 +39,7 @@ class BadItemError(ValueError):
     """What is wrong with one item, for the client."""
 
 
-def parse(body: bytes, own: tuple[str, str]) -> list[Wanted]:
+def parse(body: bytes, own: tuple[str, str]) -> list[ManifestItem]:
     """Items of a manifest PUT to container and object `own`; raises SwiftError 400 or 413."""
     try:
         items = msgspec.json.decode(body)
@@ -47,7 +47,7 @@ def parse(body: bytes, own: tuple[str, str]) -> list[Wanted]:
         raise SwiftError(400, "Manifest must be valid JSON.\n") from None
     if not isinstance(items, list):
         raise SwiftError(400, "Manifest must be a list.\n")
-    wanted: list[Wanted] = []
+    wanted: list[ManifestItem] = []
     problems: list[str] = []
     for index, item in enumerate(items):
         try:
@@ -65,7 +65,7 @@ def parse(body: bytes, own: tuple[str, str]) -> list[Wanted]:
     return wanted
 
 
-def _item(item: Any, own: tuple[str, str], *, last: bool) -> Wanted:
+def _item(item: Any, own: tuple[str, str], *, last: bool) -> ManifestItem:
     if not isinstance(item, dict):
         raise BadItemError("not a JSON object")
     if "data" in item:
@@ -79,7 +79,7 @@ def _item(item: Any, own: tuple[str, str], *, last: bool) -> Wanted:
         names = ", ".join(msgspec.json.encode(key).decode() for key in extra)
         raise BadItemError(f"extraneous keys {names}")
     if "data" in item:
-        return Wanted("", "", "", None, None, None, _data(item["data"]))
+        return ManifestItem("", "", "", None, None, None, _data(item["data"]))
     path = item["path"]
     if not isinstance(path, str):
         raise BadItemError('"path" must be a string')
@@ -98,7 +98,7 @@ def _item(item: Any, own: tuple[str, str], *, last: bool) -> Wanted:
         raise BadItemError("manifest must not include itself as a segment")
     span = _span(item.get("range"), size)
     tag = plain_etag(etag) if etag is not None else None
-    return Wanted(path, container, name, tag, size, span, b"")
+    return ManifestItem(path, container, name, tag, size, span, b"")
 
 
 def _data(value: Any) -> bytes:

@@ -35,7 +35,7 @@ from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date, x_timestamp
 from store.contract import Check
 from store.object_lock import BUCKET as LOCKING
-from store.record import BodyDigest, Draft, Found, ObjectRecord
+from store.record import BodyDigest, Draft, ObjectRecord, StoredObject
 from store.versions import ATTRIBUTE as VERSIONING
 
 MANIFEST_IS_FIXED = (
@@ -65,7 +65,7 @@ def plain_headers(record: ObjectRecord, etag: str) -> list[tuple[str, str]]:
     return headers
 
 
-def created(found: Found, etag: str) -> Response:
+def created(found: StoredObject, etag: str) -> Response:
     """201 of a PUT."""
     modified = http_date(found.record.modified_us)
     headers = [HTML, ("Etag", etag), ("Last-Modified", modified)]
@@ -90,7 +90,7 @@ async def get(call: Call) -> Response:
     return deliver(call, plain_source(call, found), headers)
 
 
-async def _get_special(call: Call, found: Found, extra: list[tuple[str, str]]) -> Response:
+async def _get_special(call: Call, found: StoredObject, extra: list[tuple[str, str]]) -> Response:
     """Symbolic links, large objects, and what the other dialect made of parts. `extra`: headers that all of them have."""
     if LINK in found.record.attributes:
         if call.params.get("symlink") == "get":
@@ -105,7 +105,7 @@ async def _get_special(call: Call, found: Found, extra: list[tuple[str, str]]) -
     return deliver(call, plain_source(call, found), headers)
 
 
-def plain_source(call: Call, found: Found) -> Source:
+def plain_source(call: Call, found: StoredObject) -> Source:
     """The stored body itself."""
     record = found.record
     size = record.body_size

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from proxy.quota import BYTES, COUNT, POLICY, QuotaExceeded
-from proxy.swift.call import Call, Site
+from proxy.swift.call import Call, SwiftContext
 from proxy.swift.errors import SwiftError
 
 
@@ -50,7 +50,7 @@ def require_setter(call: Call) -> None:
         raise SwiftError(403)
 
 
-def _is_key(site: Site, key: str) -> bool:
+def _is_key(site: SwiftContext, key: str) -> bool:
     base, found, policy = key.partition(POLICY)
     if base not in {BYTES, COUNT}:
         return False

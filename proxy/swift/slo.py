@@ -40,7 +40,7 @@ from proxy.swift.quota import check_quota
 from proxy.swift.report import Report, render, reported
 from proxy.swift.timestamp import http_date, iso
 from proxy.swift.versioning import headers_of
-from store.record import BodyDigest, Draft, Found, ObjectName
+from store.record import BodyDigest, Draft, ObjectName, StoredObject
 
 CONCURRENCY = 16
 SIZE_MAX = (1 << 63) - 1  # what clients can count to: manifests of manifests would have more
@@ -68,7 +68,7 @@ async def put(call: Call) -> Response:
 
 
 async def store(
-    call: Call, wanted: Sequence[manifest.Wanted], plan: Draft, expected: str
+    call: Call, wanted: Sequence[manifest.ManifestItem], plan: Draft, expected: str
 ) -> Response:
     """Check all segments and store the manifest; the answer follows `heartbeat=on`."""
     kind = report_type(call.header(b"accept"))
@@ -85,7 +85,7 @@ async def store(
 
 
 async def _reported(
-    call: Call, wanted: Sequence[manifest.Wanted], plan: Draft, expected: str
+    call: Call, wanted: Sequence[manifest.ManifestItem], plan: Draft, expected: str
 ) -> Report:
     segments, problems = await look_up(call, wanted)
     if problems:
@@ -102,7 +102,7 @@ async def _reported(
 
 async def _commit(
     call: Call, segments: list[Segment], plan: Draft, expected: str
-) -> tuple[Found, str]:
+) -> tuple[StoredObject, str]:
     slo_etag = etag_of([segment.digest for segment in segments])
     if expected and expected != slo_etag:
         raise SwiftError(422)
@@ -132,13 +132,13 @@ async def _once(body: bytes) -> AsyncIterator[bytes]:
 
 
 async def look_up(
-    call: Call, wanted: Sequence[manifest.Wanted]
+    call: Call, wanted: Sequence[manifest.ManifestItem]
 ) -> tuple[list[Segment], list[tuple[str, str]]]:
     """Stored form of every segment, and what is wrong with them."""
     paths = list({(item.container, item.name): None for item in wanted if item.path})
     gate = asyncio.Semaphore(CONCURRENCY)
 
-    async def look(path: tuple[str, str]) -> Found | RingstackError:
+    async def look(path: tuple[str, str]) -> StoredObject | RingstackError:
         where = ObjectName(call.account, *path)
         async with gate:
             try:
@@ -164,7 +164,7 @@ async def look_up(
 
 
 async def _judge(
-    call: Call, item: manifest.Wanted, found: Found, *, last: bool
+    call: Call, item: manifest.ManifestItem, found: StoredObject, *, last: bool
 ) -> tuple[Segment, list[str]]:
     """One segment against what the client said of it."""
     record = found.record
@@ -207,14 +207,14 @@ async def _judge(
 # -- deleting ----------------------------------------------------------------------------------
 
 
-async def all_segments(call: Call, found: Found) -> list[str]:
+async def all_segments(call: Call, found: StoredObject) -> list[str]:
     """Paths `/container/object` of all segments below a manifest, its own last."""
     paths: dict[str, None] = {}
     await _collect(call, found, paths, 0)
     return list(paths)
 
 
-async def _collect(call: Call, found: Found, paths: dict[str, None], depth: int) -> None:
+async def _collect(call: Call, found: StoredObject, paths: dict[str, None], depth: int) -> None:
     own = f"/{found.where.container}/{found.where.name}"
     if SLO in found.record.attributes and depth < CONCURRENCY:
         large = LargeObject(call.store, found, permit=None, depth=0)

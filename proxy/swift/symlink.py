@@ -32,7 +32,7 @@ from proxy.swift.names import check_account_header, check_object, decode, quoted
 from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date
 from proxy.swift.versioning import headers_of
-from store.record import BodyDigest, Draft, Found, ObjectName
+from store.record import BodyDigest, Draft, ObjectName, StoredObject
 
 TARGET = b"x-symlink-target"
 ACCOUNT = b"x-symlink-target-account"
@@ -109,7 +109,7 @@ async def _nothing() -> AsyncIterator[bytes]:
     yield b""
 
 
-async def _pin(call: Call, target: Target) -> Found:
+async def _pin(call: Call, target: Target) -> StoredObject:
     """The target of a static link, which must exist and have the etag it is pinned to."""
     where = target.where
     location = [("Content-Location", location_of(where))]
@@ -144,7 +144,7 @@ def link_headers(attributes: Mapping[str, str]) -> list[tuple[str, str]]:
     return headers
 
 
-async def resolve(call: Call, found: Found) -> Found:
+async def resolve(call: Call, found: StoredObject) -> StoredObject:
     """The object at the end of a link; raises SwiftError 404 or 409 that names where it led."""
     try:
         return await follow(call.store, found, permit=reader(call))
@@ -156,7 +156,7 @@ async def resolve(call: Call, found: Found) -> Found:
         raise SwiftError(error.status, headers=[*error.headers, *_first(found)]) from None
 
 
-def _first(found: Found) -> list[tuple[str, str]]:
+def _first(found: StoredObject) -> list[tuple[str, str]]:
     attributes = found.record.attributes
     container, _, name = attributes[LINK].partition("/")
     account = attributes.get(LINK_ACCOUNT) or found.where.account

@@ -20,13 +20,13 @@ from proxy.swift.quota import check_quota
 from proxy.swift.timestamp import http_date
 from proxy.swift.versioning import shown, version_of
 from store.contract import Check
-from store.record import Found, ObjectName, ObjectRecord
+from store.record import ObjectName, ObjectRecord, StoredObject
 from store.versions import ATTRIBUTE, NULL
 
 TAGS = "s3:tags"
 
 
-async def find(call: Call, snapshot: Snapshot) -> Found:
+async def find(call: Call, snapshot: Snapshot) -> StoredObject:
     """Read an authorized snapshot. Raises NotFound, or SwiftError 404 for a delete marker."""
     if snapshot.version_id is not None:
         await _require_versions(call, snapshot.where, snapshot.version_id)

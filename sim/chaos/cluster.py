@@ -142,7 +142,7 @@ class LiveCluster:
         now_us = RealEnv().wall_us()
         installation = node.installation
         ticket = primary.make_token(first, now_us)
-        application = wire.Application(
+        application = wire.JoinRequest(
             join_token.decode_token(ticket)[1],
             Member(node.name, f"tls:{node.cluster_listen}", node.zone, 1),
             certificate_authority.make_key(installation.identity),

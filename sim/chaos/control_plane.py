@@ -43,7 +43,7 @@ REST_S = 300.0  # then it is stuck
 STEPS_AT_ONCE = 10
 
 
-class Told:
+class EventLog:
     """What happened, for whoever follows it."""
 
     def __init__(self, say: Callable[[str], None]) -> None:
@@ -62,17 +62,17 @@ class Told:
 class LivePlace:
     """The cloud as its users know it: `doors` are addresses of its API processes."""
 
-    def __init__(self, installation: Installation, doors: Sequence[str], world: Told) -> None:
+    def __init__(self, installation: Installation, doors: Sequence[str], world: EventLog) -> None:
         self._installation, self._doors = installation, doors
         self.world = world
         self._env = RealEnv()
 
     def door(self, rng: random.Random) -> str:
-        """See `sim.plane.users.Place`."""
+        """See `sim.plane.users.CloudUnderTest`."""
         return rng.choice(self._doors)
 
     def token(self, who: str) -> str:
-        """See `sim.plane.users.Place`."""
+        """See `sim.plane.users.CloudUnderTest`."""
         return token_for(who, self._installation, self._env)
 
     async def left(self) -> list[str]:
@@ -108,11 +108,11 @@ class LiveJudge:
         self._gone: set[str] = set()
 
     def told_gone(self, name: str) -> None:
-        """See `sim.plane.users.Watch`."""
+        """See `sim.plane.users.Observer`."""
         self._gone.add(name)
 
     async def glance(self) -> list[str]:
-        """See `sim.plane.users.Watch`."""
+        """See `sim.plane.users.Observer`."""
         return await self.check(rules.ALWAYS)
 
     async def check(self, named: Mapping[str, str]) -> list[str]:

@@ -22,8 +22,8 @@ from bench.client import S3Client
 from core.errors import RingstackError, Unavailable
 from sim import linearizability as judge
 from sim.chaos.cluster import Health, LiveCluster
-from sim.chaos.faults import Trouble
-from sim.chaos.load import BUCKETS, Load, Tally
+from sim.chaos.faults import FaultInjector
+from sim.chaos.load import BUCKETS, Load, PhaseStats
 from sim.chaos.workload import CONTAINER, Endpoints, LiveClient
 from sim.history import History
 
@@ -35,7 +35,7 @@ AFTER_S = 5.0  # of load after healing, which belongs to the trouble's error win
 Say = Callable[[str], None]
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class Options(msgspec.Struct, frozen=True):
     """How a test is done. Times in seconds."""
 
     objects: int
@@ -73,7 +73,7 @@ class Result(msgspec.Struct):
 class Check:
     """A run over one cluster."""
 
-    def __init__(self, cluster: LiveCluster, wanted: Wanted, say: Say) -> None:
+    def __init__(self, cluster: LiveCluster, wanted: Options, say: Say) -> None:
         self.cluster = cluster
         self.wanted = wanted
         self.say = say
@@ -82,7 +82,7 @@ class Check:
         self._load: Load | None = None
         self._phase = 0
 
-    async def run(self, troubles: Sequence[Trouble]) -> list[Result]:
+    async def run(self, troubles: Sequence[FaultInjector]) -> list[Result]:
         """Fill the cluster, then every trouble in turn. Raises Unavailable when it cannot begin."""
         await self.cluster.wait_serving()
         endpoints = [node.endpoints() for node in self.cluster.nodes]
@@ -99,7 +99,7 @@ class Check:
         await self._load.fill()
         running = asyncio.create_task(self._load.run())
         try:
-            await self._one(Trouble("none", "no trouble", lambda *_: None))
+            await self._one(FaultInjector("none", "no trouble", lambda *_: None))
             for trouble in troubles:
                 await self._one(trouble)
                 if running.done():
@@ -114,7 +114,7 @@ class Check:
     def _coded_policy(self) -> str:
         return "erasure-4-2" if self.cluster.first_count >= 6 else "erasure-2-1"
 
-    async def _one(self, trouble: Trouble) -> None:
+    async def _one(self, trouble: FaultInjector) -> None:
         load = self._load
         assert load is not None
         result = Result(trouble.title)
@@ -200,7 +200,9 @@ class Check:
                 self.say(f"  not whole after {took_s:.0f} s: {describe(health)}")
                 return None
 
-    def _judge(self, result: Result, trouble: Trouble, tally: Tally, history: History) -> None:
+    def _judge(
+        self, result: Result, trouble: FaultInjector, tally: PhaseStats, history: History
+    ) -> None:
         load = self._load
         assert load is not None
         result.operations = tally.operations

@@ -22,7 +22,7 @@ SEGMENT_SHARE = 0.01
 APPLY_S = 900.0
 
 
-class Trouble(NamedTuple):
+class FaultInjector(NamedTuple):
     """One thing that happens. `bounded`: a majority stands, so errors must end within seconds.
 
     `begin` may take a while; it runs beside the load. Afterwards everything is healed, and `after` is done,
@@ -178,20 +178,20 @@ def lose_everything(cluster: LiveCluster, rng: random.Random) -> None:
 
 
 TROUBLES = (
-    Trouble("kill", "kill -9 of a node", kill),
-    Trouble("kill", "loss of a whole zone", lose_zone),
-    Trouble("pause", "a node hangs", pause),
-    Trouble("partition", "partition, both ways", split),
-    Trouble("partition", "partition, one way", half_split),
-    Trouble("clock", "clocks 5 min off", skew_clocks),
-    Trouble("disk-full", "a device full", fill_disk),
-    Trouble("slow", "a device slow", slow_disk),
-    Trouble("broken", "a device with I/O errors", break_disk),
-    Trouble("bitrot", "flipped bits", rot, after=scrub),
-    Trouble("wipe", "a device wiped", wipe),
-    Trouble("ring", "three nodes join", join_three),
-    Trouble("ring", "a node leaves", leave_one),
-    Trouble("ring", "weights change", change_weights),
-    Trouble("kill-all", "everything killed at once", lose_everything, bounded=False),
+    FaultInjector("kill", "kill -9 of a node", kill),
+    FaultInjector("kill", "loss of a whole zone", lose_zone),
+    FaultInjector("pause", "a node hangs", pause),
+    FaultInjector("partition", "partition, both ways", split),
+    FaultInjector("partition", "partition, one way", half_split),
+    FaultInjector("clock", "clocks 5 min off", skew_clocks),
+    FaultInjector("disk-full", "a device full", fill_disk),
+    FaultInjector("slow", "a device slow", slow_disk),
+    FaultInjector("broken", "a device with I/O errors", break_disk),
+    FaultInjector("bitrot", "flipped bits", rot, after=scrub),
+    FaultInjector("wipe", "a device wiped", wipe),
+    FaultInjector("ring", "three nodes join", join_three),
+    FaultInjector("ring", "a node leaves", leave_one),
+    FaultInjector("ring", "weights change", change_weights),
+    FaultInjector("kill-all", "everything killed at once", lose_everything, bounded=False),
 )
 KINDS = tuple(dict.fromkeys(trouble.kind for trouble in TROUBLES))

@@ -28,7 +28,7 @@ Send = Callable[[S3Client], Awaitable[Answer]]
 
 
 @dataclass(slots=True)
-class Tally:
+class PhaseStats:
     """What happened in one phase. Times in seconds."""
 
     operations: int = 0
@@ -89,7 +89,7 @@ class Load:
     ) -> None:
         self.doors = Doors(endpoints)
         self.wrong: list[str] = []
-        self.tally = Tally()
+        self.tally = PhaseStats()
         self.read_only = False
         self._in_trouble = False
         self._running = asyncio.Event()
@@ -115,9 +115,9 @@ class Load:
         self._running.clear()
         await self._idle.wait()
 
-    def new_tally(self) -> Tally:
+    def new_tally(self) -> PhaseStats:
         """Begin a new phase; returns the last one's."""
-        last, self.tally = self.tally, Tally()
+        last, self.tally = self.tally, PhaseStats()
         return last
 
     async def turn(self) -> None:

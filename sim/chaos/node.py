@@ -15,7 +15,7 @@ from typing import Any
 from cli.locate_data_dir import meaning
 from core.errors import Unavailable
 from core.installation import Installation
-from core.real import FAULTS_FILE, FaultsWanted, FaultyDisk
+from core.real import FAULTS_FILE, FaultConfig, FaultyDisk
 from ring.device import Device
 from ring.local import devices_of
 from ring.store import RingStore
@@ -39,7 +39,7 @@ class LiveNode:
         self.address = network.address(number)
         self.installation = Installation(data)
         self._faults = data.with_suffix(".faults")
-        self._wanted = FaultsWanted()
+        self._wanted = FaultConfig()
         self._starting: subprocess.Popen[str] | None = None
 
     @property
@@ -204,18 +204,18 @@ class LiveNode:
 
     def set_clock(self, skew_s: float) -> None:
         """Have all daemons see a wrong wall clock."""
-        self._wanted = FaultsWanted(skew_s, self._wanted.disks)
+        self._wanted = FaultConfig(skew_s, self._wanted.disks)
         self._write_faults()
 
     def set_disk(self, device: Device, fault: FaultyDisk) -> None:
         """Have a device be slow, full or broken."""
         disks = {**self._wanted.disks, f"{device.path}/": fault, device.path: fault}
-        self._wanted = FaultsWanted(self._wanted.clock_skew_s, disks)
+        self._wanted = FaultConfig(self._wanted.clock_skew_s, disks)
         self._write_faults()
 
     def cure(self) -> None:
         """No faults any more."""
-        self._wanted = FaultsWanted()
+        self._wanted = FaultConfig()
         self._write_faults()
 
     def _write_faults(self) -> None:

@@ -16,12 +16,12 @@ from typing import Any
 
 import msgspec
 
-from apid.operate.replication import Watch
+from apid.operate.replication import RebalanceMonitor
 from core.errors import RingstackError, Unavailable
 from ring.store import RingStore
 from sim.chaos.cluster import LiveCluster
-from sim.chaos.durability import Wanted, make_buckets
-from sim.chaos.load import Load, Tally
+from sim.chaos.durability import Options, make_buckets
+from sim.chaos.load import Load, PhaseStats
 from sim.chaos.node import LiveNode
 
 POLL_S = 0.5
@@ -61,13 +61,13 @@ class Figures(msgspec.Struct):
         return max(0, self.moved_bytes - self.written_bytes) / max(1, self.planned_bytes)
 
 
-Disturb = Callable[[Figures, Watch], Awaitable[None]]
+Disturb = Callable[[Figures, RebalanceMonitor], Awaitable[None]]
 
 
 class Rebalance:
     """A run over one cluster."""
 
-    def __init__(self, cluster: LiveCluster, wanted: Wanted, say: Say) -> None:
+    def __init__(self, cluster: LiveCluster, wanted: Options, say: Say) -> None:
         self.cluster = cluster
         self.wanted = wanted
         self.say = say
@@ -126,21 +126,21 @@ class Rebalance:
             if loop.time() > deadline:
                 raise Unavailable("NotWhole", "the cluster did not become whole")
 
-    async def _quiet(self, load: Load) -> Tally:
+    async def _quiet(self, load: Load) -> PhaseStats:
         """The load alone, for comparison."""
         load.new_tally()
         load.go()
         await asyncio.sleep(self.wanted.hold_s)
         return load.new_tally()
 
-    async def _join(self, load: Load, quiet: Tally, joiners: int) -> None:
+    async def _join(self, load: Load, quiet: PhaseStats, joiners: int) -> None:
         figures = Figures(f"{joiners} nodes join")
         self.results.append(figures)
         for _ in range(joiners):
             await asyncio.to_thread(self.cluster.join_node)
         await self._change(figures, load, quiet, None)
 
-    async def _leave(self, load: Load, quiet: Tally) -> None:
+    async def _leave(self, load: Load, quiet: PhaseStats) -> None:
         leaver = self.cluster.nodes[1]
         figures = Figures(f"{leaver.name} leaves; pause, kills")
         self.results.append(figures)
@@ -152,7 +152,7 @@ class Rebalance:
         self,
         figures: Figures,
         load: Load,
-        quiet: Tally,
+        quiet: PhaseStats,
         disturb: Disturb | None,
     ) -> None:
         """Apply what is staged and watch it arrive."""
@@ -184,7 +184,7 @@ class Rebalance:
         deadline = loop.time() + self.wanted.whole_s * 3
         foretold: float | None = None
         with self.cluster.links() as cluster:
-            watch = Watch(RingStore(self.cluster.nodes[0].installation.ring), cluster)
+            watch = RebalanceMonitor(RingStore(self.cluster.nodes[0].installation.ring), cluster)
             await cluster.wait_up(5.0)
             while (stand := await watch.stand()) is not None:
                 done = figures.planned_bytes - stand.left_bytes
@@ -204,7 +204,7 @@ class Rebalance:
             figures.failures.append("it was over before it could be disturbed: use more objects")
         return foretold
 
-    async def _disturb(self, figures: Figures, watch: Watch) -> None:
+    async def _disturb(self, figures: Figures, watch: RebalanceMonitor) -> None:
         """Kill the command that watches, and the daemon that leads; pause; go on."""
         keeper = self.cluster.nodes[0]
         await asyncio.to_thread(keeper.kill_command, "ring", "follow")
@@ -231,7 +231,7 @@ class Rebalance:
     def _ring(self, *arguments: str) -> None:
         self.cluster.nodes[0].command("ring", *arguments)
 
-    def _judge(self, figures: Figures, tally: Tally, quiet: Tally) -> None:
+    def _judge(self, figures: Figures, tally: PhaseStats, quiet: PhaseStats) -> None:
         load = self._load
         assert load is not None
         figures.operations = tally.operations

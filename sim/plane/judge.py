@@ -12,7 +12,7 @@ from apid.check import compare, facts
 from apid.check.rules import RULES
 from sim.plane import rules
 from sim.plane.ledger import MARK_BLOCK, Ledger
-from sim.plane.site import Site
+from sim.plane.site import SimCloud
 from volume.contract import Fenced
 
 SEEN = {
@@ -32,10 +32,10 @@ THERE = """
     UNION ALL SELECT id FROM network_floatingip UNION ALL SELECT id FROM image_image WHERE status != 'deleted'"""
 
 
-class Judge:
+class InvariantChecker:
     """Of one history."""
 
-    def __init__(self, site: Site, ledger: Ledger) -> None:
+    def __init__(self, site: SimCloud, ledger: Ledger) -> None:
         self._site, self._ledger = site, ledger
         self._db = sqlite3.connect(site.data / "cloud.db")
         self._db.execute("ATTACH ':memory:' AS seen")
@@ -56,7 +56,7 @@ class Judge:
         return [f"{name}: {what}" for name, query in named.items() for (what,) in self.rows(query)]
 
     async def glance(self) -> list[str]:
-        """See `sim.plane.users.Watch`."""
+        """See `sim.plane.users.Observer`."""
         return self.check(rules.ALWAYS)
 
     def compare(self) -> list[str]:

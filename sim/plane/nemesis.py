@@ -7,7 +7,7 @@ import random
 from collections.abc import Callable
 
 from sim.plane.faults import Faults
-from sim.plane.site import Site
+from sim.plane.site import SimCloud
 from sim.plane.world import Death
 
 COMMITS_AHEAD = 25  # a kill strikes at one of the next so many commits
@@ -18,7 +18,7 @@ CLOCK_STEPS_S = (-30, -5, 5, 22, 40, 90)
 class Nemesis:
     """Draws who is struck and when; the supervisor begins again whoever has died."""
 
-    def __init__(self, site: Site, rng: random.Random) -> None:
+    def __init__(self, site: SimCloud, rng: random.Random) -> None:
         self._site, self._world, self._rng = site, site.world, rng
         self._tasks: list[asyncio.Task[None]] = []
         self.kills = 0

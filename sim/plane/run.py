@@ -25,7 +25,7 @@ import msgspec
 from sim.loop import NODE
 from sim.plane.faults import Faults, swarm, told
 from sim.plane.loop import ProcessLoop
-from sim.plane.site import Site
+from sim.plane.site import SimCloud
 from sim.plane.stage import Stage, furnish
 from sim.plane.stories import STORIES
 from sim.plane.world import World
@@ -52,7 +52,7 @@ class Outcome(msgspec.Struct):
     log: list[str] = []
 
 
-class Play(msgspec.Struct, frozen=True):
+class Scenario(msgspec.Struct, frozen=True):
     """What is to be run: a seed, or a story by its name; `broken` are rules that are left out."""
 
     seed: int
@@ -67,7 +67,7 @@ class Play(msgspec.Struct, frozen=True):
         return self.story or str(self.seed)
 
 
-class Lines(logging.Handler):
+class LogCapture(logging.Handler):
     """What the product logs, as part of the history; its errors are wrong."""
 
     def __init__(self, world: World) -> None:
@@ -90,7 +90,7 @@ async def _begin(stage: Stage) -> None:
     await asyncio.sleep(3)
 
 
-class Theatre:
+class Runner:
     """A cloud at rest, all of whose processes have been stopped. `close` removes its files."""
 
     def __init__(self, nodes: int = 1) -> None:
@@ -102,7 +102,7 @@ class Theatre:
         self._data.mkdir()
         loop = ProcessLoop()
         asyncio.set_event_loop(loop)
-        self._site = Site(World(loop, random.Random(0), Faults()), self._data, nodes=nodes)
+        self._site = SimCloud(World(loop, random.Random(0), Faults()), self._data, nodes=nodes)
         stage = Stage(self._site, random.Random(0))
         loop.run_until_complete(_begin(stage))
         stage.judge.close()
@@ -115,7 +115,7 @@ class Theatre:
         """Remove what it has on disk."""
         shutil.rmtree(self._data, ignore_errors=True)
 
-    def outcomes(self, plays: Iterable[Play], at_once: int = 1) -> Iterator[Outcome]:
+    def outcomes(self, plays: Iterable[Scenario], at_once: int = 1) -> Iterator[Outcome]:
         """How histories end, in their order; so many run side by side."""
         running: deque[tuple[int, int]] = deque()
         for play in plays:
@@ -125,7 +125,7 @@ class Theatre:
         while running:
             yield _end(*running.popleft())
 
-    def _begin(self, play: Play) -> tuple[int, int]:
+    def _begin(self, play: Scenario) -> tuple[int, int]:
         """A history in a process of its own: its id, and where it tells the outcome."""
         reader, writer = os.pipe()
         child = os.fork()
@@ -137,7 +137,7 @@ class Theatre:
         finally:
             os._exit(0)  # whatever happens: the child must not go on as its parent
 
-    def _tell(self, play: Play, writer: int) -> None:
+    def _tell(self, play: Scenario, writer: int) -> None:
         gc.disable()
         data = self._data.with_name(f"{self._data.name}-{os.getpid()}")
         try:
@@ -160,7 +160,7 @@ def _end(child: int, reader: int) -> Outcome:
     return msgspec.json.decode(found, type=Outcome)
 
 
-def perform(site: Site, play: Play) -> Outcome:
+def perform(site: SimCloud, play: Scenario) -> Outcome:
     """A history from its beginning to its verdict."""
     world, rng = site.world, random.Random(play.seed)
     faults = Faults() if play.calm or play.story else swarm(rng)
@@ -169,7 +169,7 @@ def perform(site: Site, play: Play) -> Outcome:
     for machine in site.envs.values():
         machine.begin(rng.getrandbits(64), play.broken)
     world.log = [] if play.log else None
-    logging.getLogger().handlers[:] = [Lines(world)]
+    logging.getLogger().handlers[:] = [LogCapture(world)]
     logging.getLogger("ringstack").setLevel(logging.INFO if play.log else logging.WARNING)
     stage = Stage(site, rng)
     began = time.process_time()
@@ -199,10 +199,10 @@ async def live(stage: Stage, faults: Faults) -> None:
 
 def main() -> None:
     """For tests: plays come in and outcomes go out, each a line of JSON. The argument is the number of API processes."""
-    theatre = Theatre(int(sys.argv[1]))
+    theatre = Runner(int(sys.argv[1]))
     try:
         for line in sys.stdin:
-            for outcome in theatre.outcomes([msgspec.json.decode(line, type=Play)]):
+            for outcome in theatre.outcomes([msgspec.json.decode(line, type=Scenario)]):
                 print(msgspec.json.encode(outcome).decode(), flush=True)
     finally:
         theatre.close()

@@ -7,11 +7,11 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 
 from sim.plane import rules
-from sim.plane.judge import Judge
+from sim.plane.judge import InvariantChecker
 from sim.plane.ledger import Ledger
 from sim.plane.nemesis import Nemesis
-from sim.plane.site import Site
-from sim.plane.users import OCTETS, Caller, Given, User
+from sim.plane.site import SimCloud
+from sim.plane.users import OCTETS, Caller, InitialState, User
 
 LOOK_S = 3.0
 LATE_S = 60.0  # so late a host may hear of something
@@ -25,10 +25,10 @@ ORDER = ("server", "floatingip", "port", "backup", "snapshot", "volume", "image"
 class Stage:
     """One history's site, ledger and judge."""
 
-    def __init__(self, site: Site, rng: random.Random) -> None:
+    def __init__(self, site: SimCloud, rng: random.Random) -> None:
         self.site, self.rng = site, rng
         self.ledger = Ledger()
-        self.judge = Judge(site, self.ledger)
+        self.judge = InvariantChecker(site, self.ledger)
         self.nemesis = Nemesis(site, random.Random(rng.getrandbits(64)))
 
     def caller(self, project: str) -> Caller:
@@ -136,4 +136,4 @@ async def furnish(admin: Caller, projects: Iterable[str]) -> None:
         for service, names in ROOM.items():
             body = {"quota_set": dict.fromkeys(names, 100)}
             await admin.ask(service, "PUT", f"/os-quota-sets/{project}", body)
-    User.given = Given(image, network, outside)
+    User.given = InitialState(image, network, outside)

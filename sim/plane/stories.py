@@ -20,7 +20,7 @@ COMMITS = range(
 )  # of a request and what follows from it, at each of which a process dies once
 
 
-class Teller(User):
+class ScriptedUser(User):
     """A user who does what the story says."""
 
     def __init__(self, stage: Stage) -> None:
@@ -89,7 +89,7 @@ class Teller(User):
 
 async def snapshots_outlive_a_server(stage: Stage) -> None:
     """A volume that is to go with its server does not take along its owner's snapshots."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     volume, server = await user.new_volume(), await user.boot()
     await user.rest()
     await user.fasten(server, volume, dies=True)
@@ -101,7 +101,7 @@ async def snapshots_outlive_a_server(stage: Stage) -> None:
 
 async def a_failed_build_deletes_only_its_own(stage: Stage) -> None:
     """Two servers are asked for with one volume; whoever does not get it does not delete it when the other lets go."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     volume = await user.new_volume()
     root = {"boot_index": 0, "uuid": user.given.image, "source_type": "image"}
     data = {"boot_index": 1, "uuid": volume, "source_type": "volume"}
@@ -121,7 +121,7 @@ async def a_failed_build_deletes_only_its_own(stage: Stage) -> None:
 
 async def a_failed_attach_deletes_nothing(stage: Stage) -> None:
     """The host is silent for longer than an attachment may take: the volume is given back, not deleted."""
-    user, site = Teller(stage), stage.site
+    user, site = ScriptedUser(stage), stage.site
     volume, server = await user.new_volume(), await user.boot()
     await user.rest()
     for host in site.hosts:
@@ -132,7 +132,7 @@ async def a_failed_attach_deletes_nothing(stage: Stage) -> None:
 
 async def a_failed_image_leaves_the_volume(stage: Stage) -> None:
     """A volume that cannot be given an image keeps what it held, also when all that was promised for later is due."""
-    user, world = Teller(stage), stage.site.world
+    user, world = ScriptedUser(stage), stage.site.world
     volume, server = await user.new_volume(), await user.boot()
     await user.rest()
     await user.fasten(server, volume)
@@ -153,7 +153,7 @@ async def a_failed_image_leaves_the_volume(stage: Stage) -> None:
 
 async def an_image_comes_before_a_guest(stage: Stage) -> None:
     """A volume that is being given an image is nobody's to attach."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     volume, server = await user.new_volume(), await user.boot()
     await user.rest()
     stage.site.world.slow["volumes clone"] = 8.0
@@ -167,7 +167,7 @@ async def an_image_comes_before_a_guest(stage: Stage) -> None:
 
 async def one_port_one_server(stage: Stage) -> None:
     """A port that two servers are asked for with belongs to one of them."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     port = await user.make("port", {"network_id": user.given.network})
     for _ in range(2):
         await user.boot(networks=[{"port": port}])
@@ -176,7 +176,7 @@ async def one_port_one_server(stage: Stage) -> None:
 
 async def a_deleted_port_leaves_its_server(stage: Stage) -> None:
     """A port is deleted under its server, whose address then belongs to another; the server can still be unshelved."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     server = await user.boot()
     await user.rest()
     query = "SELECT port_id FROM interface WHERE server_id = ?"
@@ -195,7 +195,7 @@ async def a_deleted_port_leaves_its_server(stage: Stage) -> None:
 
 async def volumes_attached_at_once(stage: Stage) -> None:
     """Volumes that are attached at the same moment have device names of their own."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     server, volumes = await user.boot(), [await user.new_volume() for _ in range(3)]
     await asyncio.gather(*(user.fasten(server, one) for one in volumes))
     await user.rest()
@@ -204,7 +204,7 @@ async def volumes_attached_at_once(stage: Stage) -> None:
 
 async def deleted_while_built(stage: Stage) -> None:
     """Servers are deleted, twice, while they are built: from the first answer on they are going."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     servers = [await user.boot() for _ in range(6)]
     for _ in range(2):
         await asyncio.gather(*(user.remove("server", one) for one in servers))
@@ -214,7 +214,7 @@ async def deleted_while_built(stage: Stage) -> None:
 
 async def deleted_while_its_image_is_made(stage: Stage) -> None:
     """A server goes while an image of it is being made: the image is finished or goes too, and no disk stays behind."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     server = await user.boot()
     await user.rest()
     stage.site.world.slow["volumes snapshot"] = 5.0
@@ -227,7 +227,7 @@ async def deleted_while_its_image_is_made(stage: Stage) -> None:
 
 async def deleted_while_its_volumes_are_an_image(stage: Stage) -> None:
     """The same for a server on volumes, whose snapshots are its user's."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     volume = await user.make("volume", {"size": 1, "imageRef": user.given.image})
     await user.rest()
     disk = {"boot_index": 0, "uuid": volume, "source_type": "volume"}
@@ -244,7 +244,7 @@ async def deleted_while_its_volumes_are_an_image(stage: Stage) -> None:
 
 async def an_image_deleted_while_it_is_made(stage: Stage) -> None:
     """Storage is late: an image's bytes come when it has been deleted, and they go as well."""
-    user, site = Teller(stage), stage.site
+    user, site = ScriptedUser(stage), stage.site
     server = await user.boot()
     await user.rest()
     before = len(site.volumes._volumes)
@@ -263,7 +263,7 @@ async def an_image_deleted_while_it_is_made(stage: Stage) -> None:
 
 async def deleted_while_its_disk_is_made(stage: Stage) -> None:
     """Storage is slow, and a server is deleted before its disk is there: what is still being made goes as well."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     stage.site.world.slow["volumes clone"] = 8.0
     server = await user.boot()
     await asyncio.sleep(1)
@@ -272,7 +272,7 @@ async def deleted_while_its_disk_is_made(stage: Stage) -> None:
 
 async def a_clock_jumps_while_a_server_is_built(stage: Stage) -> None:
     """Storage is late, the clock jumps, somebody else takes over and ends it; then the first attempt goes on."""
-    user, site = Teller(stage), stage.site
+    user, site = ScriptedUser(stage), stage.site
     site.world.slow["exports open"] = 15.0
     await user.boot()
     await asyncio.sleep(1)
@@ -282,7 +282,7 @@ async def a_clock_jumps_while_a_server_is_built(stage: Stage) -> None:
 
 async def _silent_start(stage: Stage, action: str, **values: Any) -> None:
     """Hosts fall silent just when a machine is to start, and are back when that has been given up: it starts, with its disks."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     server, _ = await user.furnished()
     query = "SELECT order_number FROM server WHERE id = ?"
     before = user.one(query, server)
@@ -306,7 +306,7 @@ async def silent_while_resized(stage: Stage) -> None:
 
 async def silent_while_shelved(stage: Stage) -> None:
     """The image that was to be made does not stay."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     server, _ = await user.furnished()
     await user.order(server, "shelve")
     await user.silence()
@@ -314,7 +314,7 @@ async def silent_while_shelved(stage: Stage) -> None:
 
 async def silent_while_detached(stage: Stage) -> None:
     """The volume is free, and the machine has it no more."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     server, volume = await user.furnished()
     await user.ask("compute", "DELETE", f"/servers/{server}/os-volume_attachments/{volume}")
     await user.silence()
@@ -324,7 +324,7 @@ async def silent_while_detached(stage: Stage) -> None:
 
 async def attached_and_shelved_at_once(stage: Stage) -> None:
     """What is being attached comes along."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     server, _ = await user.furnished()
     volume = await user.new_volume()
     stage.site.world.slow["exports open"] = 3.0
@@ -337,7 +337,7 @@ async def attached_and_shelved_at_once(stage: Stage) -> None:
 
 async def extended_under_its_guest(stage: Stage) -> None:
     """The machine hears of it."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     _, volume = await user.furnished()
     await user.act_on("volume", f"/volumes/{volume}", "os-extend", new_size=4)
     await user.rest()
@@ -347,7 +347,7 @@ async def extended_under_its_guest(stage: Stage) -> None:
 
 async def backups_beside_each_other(stage: Stage) -> None:
     """A backup of a snapshot ends while an increment is being made of the same volume."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     volume = await user.new_volume()
     pin = await user.make("snapshot", {"volume_id": volume})
     await user.rest()
@@ -366,7 +366,7 @@ async def backups_beside_each_other(stage: Stage) -> None:
 
 async def quotas_of_what_grows(stage: Stage) -> None:
     """What was promised to one request is not there for the next."""
-    user, admin = Teller(stage), stage.caller("admin")
+    user, admin = ScriptedUser(stage), stage.caller("admin")
     volumes, servers = [await user.new_volume() for _ in range(2)], [await user.boot()]
     servers.append(await user.boot())
     await user.rest()
@@ -383,9 +383,9 @@ async def quotas_of_what_grows(stage: Stage) -> None:
         user.say("a project has more cores than it may")
 
 
-async def _at_each_commit(stage: Stage, act: Callable[[Teller], Awaitable[object]]) -> None:
+async def _at_each_commit(stage: Stage, act: Callable[[ScriptedUser], Awaitable[object]]) -> None:
     """Do something again and again, while the API dies at one commit after the other, before it or after."""
-    user, site, world = Teller(stage), stage.site, stage.site.world
+    user, site, world = ScriptedUser(stage), stage.site, stage.site.world
     stage.nemesis.start()
     for commit in COMMITS:
         process = site.running["node1"]
@@ -405,7 +405,7 @@ async def dies_while_servers_are_built(stage: Stage) -> None:
 async def dies_while_servers_are_deleted(stage: Stage) -> None:
     """Whatever belonged to the server goes with it."""
 
-    async def remove(user: Teller) -> None:
+    async def remove(user: ScriptedUser) -> None:
         server = await user.boot()
         await asyncio.sleep(1)
         await user.remove("server", server)
@@ -415,17 +415,17 @@ async def dies_while_servers_are_deleted(stage: Stage) -> None:
 
 async def dies_while_images_are_made(stage: Stage) -> None:
     """An image of a volume becomes active or goes; none waits for ever."""
-    volume = await Teller(stage).new_volume()
+    volume = await ScriptedUser(stage).new_volume()
     stage.ledger.made["volume"][volume] = "demo"
     await _at_each_commit(stage, lambda user: user.image_of_volume())
 
 
 async def dies_while_volumes_are_attached(stage: Stage) -> None:
     """A volume is attached once, on both sides, or not at all."""
-    user = Teller(stage)
+    user = ScriptedUser(stage)
     server, volumes = await user.boot(), [await user.new_volume() for _ in COMMITS]
 
-    async def attach(user: Teller) -> None:
+    async def attach(user: ScriptedUser) -> None:
         await user.fasten(server, volumes.pop())
 
     await _at_each_commit(stage, attach)

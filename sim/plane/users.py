@@ -44,7 +44,7 @@ class Notes(Protocol):
         """More about it, for whoever reads all."""
 
 
-class Place(Protocol):
+class CloudUnderTest(Protocol):
     """A cloud as its users know it: a simulated one, or one of real processes."""
 
     @property
@@ -61,7 +61,7 @@ class Place(Protocol):
         """Have every guest write something to each of its disks: volumes, and what was written."""
 
 
-class Watch(Protocol):
+class Observer(Protocol):
     """Who looks whether what was answered is so."""
 
     async def glance(self) -> list[str]:
@@ -71,7 +71,7 @@ class Watch(Protocol):
         """The removal of something has been acknowledged."""
 
 
-class Given(NamedTuple):
+class InitialState(NamedTuple):
     """What was there before the users came."""
 
     image: str = ""
@@ -83,7 +83,12 @@ class Caller:
     """Sends requests for a project, and looks at once whether what was answered is so."""
 
     def __init__(
-        self, site: Place, ledger: Ledger, judge: Watch, project: str, rng: random.Random
+        self,
+        site: CloudUnderTest,
+        ledger: Ledger,
+        judge: Observer,
+        project: str,
+        rng: random.Random,
     ) -> None:
         self.site, self.ledger, self.judge = site, ledger, judge
         self.project, self.rng = project, rng
@@ -161,7 +166,7 @@ class Caller:
 class User(Caller):
     """One who does something at random, again and again."""
 
-    given = Given()
+    given = InitialState()
 
     async def work(self, steps: int) -> None:
         """A day's work; now and then several things at once, as tools do."""

@@ -6,9 +6,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import Route
-from core.api.schema import Shape, array, plain_object, text
+from core.api.schema import ObjectSchema, any_object, array, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -20,14 +20,14 @@ from stackd.service import Service
 
 TABLE = software_configs.TABLE
 TOP = "/v1/{project_id}/software_configs"
-GIVEN = Shape(
+GIVEN = ObjectSchema(
     {
         "name": text(1, 255),
         "group": text(0, 255),
         "config": text(),
-        "inputs": array(plain_object),
-        "outputs": array(plain_object),
-        "options": plain_object,
+        "inputs": array(any_object),
+        "outputs": array(any_object),
+        "options": any_object,
     }
 )
 
@@ -57,7 +57,7 @@ class Configs:
             Route("DELETE", one, "software_configs:delete", self.delete, 204),
         ]
 
-    async def _one(self, db: Connection, call: Call) -> Row:
+    async def _one(self, db: Connection, call: ApiRequest) -> Row:
         own(call)
         row = await rows.by_id(db, TABLE, call.variables["config_id"])
         if row is None or row["project_id"] != call.identity.project_id:
@@ -65,16 +65,16 @@ class Configs:
             raise StackFault(404, "NotFound", text_)
         return row
 
-    async def index(self, call: Call) -> dict[str, Any]:
+    async def index(self, call: ApiRequest) -> dict[str, Any]:
         """All of the project."""
         own(call)
         columns = [TABLE.c[name] for name in ("id", "name", "group", "created_us")]
         statement = sa.select(*columns).where(TABLE.c.project_id == call.identity.project_id)
         async with self._database.read() as db:
-            held = await rows.rows(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
+            held = await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
         return {"software_configs": [software_configs.shown(row, brief=True) for row in held]}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Keep one."""
         own(call)
         row = software_configs.new_row(
@@ -89,13 +89,13 @@ class Configs:
             await software_configs.insert(db, row)
         return {"software_config": software_configs.shown(row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One, with its text."""
         async with self._database.read() as db:
             row = await self._one(db, call)
         return {"software_config": hidden_parameters.config(call, software_configs.shown(row))}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Forget it."""
         async with self._database.write() as db:
             row = await self._one(db, call)

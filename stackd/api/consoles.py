@@ -5,19 +5,21 @@ from __future__ import annotations
 from typing import Any
 from urllib.parse import quote
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.sql.rows import Row
 from stackd.resources.base import message_in
 from stackd.resources.registry import KINDS, OUTSIDE
 from stackd.resources.server import BASE, Server
 from stackd.service import Service
-from stackd.template.definition import CONSOLES, Design
+from stackd.template.definition import CONSOLES, ResolvedTemplate
 from stackd.template.functions import attributes_in
 
 PROTOCOLS = {"novnc": "vnc", "serial": "serial"}
 
 
-async def with_consoles(service: Service, call: Call, design: Design, held: list[Row]) -> list[Row]:
+async def with_consoles(
+    service: Service, call: ApiRequest, design: ResolvedTemplate, held: list[Row]
+) -> list[Row]:
     """The same resources; servers whose consoles an output asks for tell them."""
     values = [one.value for one in design.template.outputs.values()]
     asked = {name for name, attribute in attributes_in(values) if attribute == CONSOLES}
@@ -33,7 +35,7 @@ async def with_consoles(service: Service, call: Call, design: Design, held: list
     return found
 
 
-async def _url(service: Service, call: Call, row: Row, name: str) -> str:
+async def _url(service: Service, call: ApiRequest, row: Row, name: str) -> str:
     """Or why there is none, as Heat tells it."""
     if call.identity.access_limited:  # only the door that it came through has looked at them
         return "Cannot get console url: credentials with access rules ask the Compute API"

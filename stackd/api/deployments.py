@@ -6,9 +6,9 @@ from typing import Any
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import Route
-from core.api.schema import Shape, nullable, plain_object, text
+from core.api.schema import ObjectSchema, any_object, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -24,15 +24,15 @@ TOP = "/v1/{project_id}/software_deployments"
 DEPLOYMENTS_MAX = 1000  # of a project
 OF_SERVER_MAX = 100  # which reads them all at once
 STATUSES = frozenset({"IN_PROGRESS", "COMPLETE", "FAILED"})
-GIVEN = Shape(
+GIVEN = ObjectSchema(
     {
         "config_id": text(1, 64),
         "server_id": text(1, 255),
         "action": nullable(text(0, 64)),
         "status": nullable(text(0, 64)),
         "status_reason": nullable(text(0, 65_536)),
-        "input_values": nullable(plain_object),
-        "output_values": nullable(plain_object),
+        "input_values": nullable(any_object),
+        "output_values": nullable(any_object),
     }
 )
 CHANGED = ("config_id", "action", "status", "status_reason", "input_values", "output_values")
@@ -62,7 +62,7 @@ class Deployments:
             Route("DELETE", one, "software_deployments:delete", self.delete, 204),
         ]
 
-    async def _one(self, db: Connection, call: Call) -> Row:
+    async def _one(self, db: Connection, call: ApiRequest) -> Row:
         own(call)
         name = call.variables["deployment_id"]
         row = await rows.by_id(db, TABLE, name)
@@ -70,7 +70,7 @@ class Deployments:
             raise StackFault(404, "NotFound", f"Deployment with id {name[:80]} not found")
         return row
 
-    async def _checked(self, db: Connection, call: Call) -> Row:
+    async def _checked(self, db: Connection, call: ApiRequest) -> Row:
         """What a body says, if its configuration is there. Raises Fault 400, 404."""
         given = {
             name: one for name, one in call.body.items() if name in CHANGED and one is not None
@@ -84,14 +84,14 @@ class Deployments:
                 raise StackFault(404, "NotFound", f"Software config with id {name} not found")
         return given
 
-    async def _of(self, db: Connection, call: Call, server_id: str | None) -> list[Row]:
+    async def _of(self, db: Connection, call: ApiRequest, server_id: str | None) -> list[Row]:
         conditions = [TABLE.c.project_id == call.identity.project_id]
         if server_id is not None:
             conditions.append(TABLE.c.server_id == server_id)
         statement = sa.select(TABLE).where(*conditions)
-        return await rows.rows(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
+        return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
 
-    async def index(self, call: Call) -> dict[str, Any]:
+    async def index(self, call: ApiRequest) -> dict[str, Any]:
         """All of the project, or of a server."""
         own(call)
         async with self._database.read() as db:
@@ -102,7 +102,7 @@ class Deployments:
             ]
         }
 
-    async def metadata(self, call: Call) -> dict[str, Any]:
+    async def metadata(self, call: ApiRequest) -> dict[str, Any]:
         """The configurations of a server with their values, as its agent reads them."""
         own(call)
         async with self._database.read() as db:
@@ -110,7 +110,7 @@ class Deployments:
             told = await software_deployments.told_of(db, held)
         return {"metadata": [hidden_parameters.config(call, one) for one in told]}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Give a server a configuration."""
         own(call)
         for name in ("config_id", "server_id"):
@@ -127,13 +127,13 @@ class Deployments:
             await rows.insert(db, TABLE, row)
         return {"software_deployment": _shown(row)}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         async with self._database.read() as db:
             row = await self._one(db, call)
         return {"software_deployment": hidden_parameters.deployment(call, _shown(row))}
 
-    async def update(self, call: Call) -> dict[str, Any]:
+    async def update(self, call: ApiRequest) -> dict[str, Any]:
         """Another configuration, or what came of this one."""
         async with self._database.write() as db:
             row = await self._one(db, call)
@@ -141,7 +141,7 @@ class Deployments:
             await rows.update(db, TABLE, row["id"], changes)
         return {"software_deployment": _shown({**row, **changes})}
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Take it from the server's list."""
         async with self._database.write() as db:
             row = await self._one(db, call)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import PUBLIC, Route
 
 
@@ -18,7 +18,7 @@ class Discovery:
             Route("GET", "/v1", PUBLIC, self.choices, 300),
         ]
 
-    async def choices(self, call: Call) -> dict[str, Any]:
+    async def choices(self, call: ApiRequest) -> dict[str, Any]:
         """The one version."""
         links = [{"rel": "self", "href": call.url("v1", "")}]
         return {"versions": [{"id": "v1.0", "status": "CURRENT", "links": links}]}

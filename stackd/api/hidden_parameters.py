@@ -11,7 +11,7 @@ import json
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd.admin_rights import is_closed
@@ -26,12 +26,12 @@ from stackd.template.masking import HIDDEN
 DEFAULTS = {"default", "Default"}
 
 
-def only_reads(call: Call) -> bool:
+def only_reads(call: ApiRequest) -> bool:
     """Whether the caller may export no stack, which tells all of it."""
     return not call.may("stacks:export", {"project_id": call.identity.project_id})
 
 
-async def withholds(db: Connection, call: Call, row: Row) -> bool:
+async def withholds(db: Connection, call: ApiRequest, row: Row) -> bool:
     """Whether a stack, or one around or within it, has or had hidden parameters that are not the caller's to read."""
     if not only_reads(call) and not is_closed(row["wanted"], call.identity, row["project_id"]):
         return False
@@ -43,7 +43,7 @@ def withheld(values: Mapping[str, Any]) -> dict[str, Any]:
     return dict.fromkeys(values, HIDDEN)
 
 
-async def template(db: Connection, call: Call, row: Row) -> dict[str, Any]:
+async def template(db: Connection, call: ApiRequest, row: Row) -> dict[str, Any]:
     """A stack's template for the caller. That of a stack within may be made of values from around it."""
     found: dict[str, Any] = row["wanted"]["template"]
     if await is_made_of_hidden(db, call, row):
@@ -51,7 +51,7 @@ async def template(db: Connection, call: Call, row: Row) -> dict[str, Any]:
     return without_defaults(found) if only_reads(call) else found
 
 
-async def is_made_of_hidden(db: Connection, call: Call, row: Row) -> bool:
+async def is_made_of_hidden(db: Connection, call: ApiRequest, row: Row) -> bool:
     """Whether the template and all parameters of a stack are withheld: another stack has given them, which may have let go of it since."""
     is_given = row["owner_id"] is not None or bool(row["wanted"].get("facade"))
     return is_given and await withholds(db, call, row)
@@ -101,7 +101,7 @@ def lent(wanted: Row) -> Row:
 
 def handed_over(told: Row) -> Row:
     """An export or a snapshot of an administrator's stack, for a member. Pure; long for some."""
-    secrets, within = secrets_of(stacks.wanted_of(told)), hidden_within(told)
+    secrets, within = secrets_of(stacks.load_definition(told)), hidden_within(told)
     if not secrets and not within and not hidden_in(told["template"]):
         return told
     resources = _kept(told["resources"], masking.Texts(secrets))
@@ -123,7 +123,7 @@ def _kept(resources: Row, secrets: masking.Texts) -> Row:
     }
 
 
-def config(call: Call, shown: Row) -> Row:
+def config(call: ApiRequest, shown: Row) -> Row:
     """A software configuration for the caller. Nothing says what it was made of: it is copied into others, and may outlive its stack."""
     if not only_reads(call):
         return shown
@@ -135,7 +135,7 @@ def config(call: Call, shown: Row) -> Row:
     return {**shown, "config": HIDDEN, "inputs": inputs, "options": options}
 
 
-def deployment(call: Call, shown: Row) -> Row:
+def deployment(call: ApiRequest, shown: Row) -> Row:
     """The same of a deployment, whose agent may repeat what it was given."""
     if not only_reads(call):
         return shown

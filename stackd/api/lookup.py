@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sqlalchemy as sa
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import forbidden
 from core.sql import rows
 from core.sql.database import Connection
@@ -12,14 +12,14 @@ from core.sql.rows import Row
 from stackd.db import stacks
 
 
-def own(call: Call) -> None:
+def own(call: ApiRequest) -> None:
     """The project in the path is the caller's. Raises Fault 403."""
     if call.variables.get("project_id") != call.identity.project_id:
         raise forbidden()
     call.allow(of={"project_id": call.identity.project_id})
 
 
-async def found(db: Connection, call: Call) -> Row:
+async def found(db: Connection, call: ApiRequest) -> Row:
     """The stack that the path names; an administrator finds those of other projects, too. Raises Fault 403, 404."""
     project_id = call.variables["project_id"]
     sees_all = call.may("stacks:global_index")
@@ -37,10 +37,10 @@ async def found(db: Connection, call: Call) -> Row:
         statement = sa.select(table).where(by_name | by_id)
         # an id counts first: anybody in a project may call a stack by that of another
         order = table.c.id != name, table.c.owner_id.is_not(None)
-        row = await rows.first(db, statement.order_by(*order))
+        row = await rows.fetch_one(db, statement.order_by(*order))
     else:
         visible = sa.true() if sees_all else mine
-        row = await rows.first(db, sa.select(table).where(visible, table.c.id == stack_id))
+        row = await rows.fetch_one(db, sa.select(table).where(visible, table.c.id == stack_id))
         row = None if row is not None and name not in {row["name"], row["id"]} else row
     if row is None:
         raise stacks.absent(name if stack_id is None else f"{name}/{stack_id}")
@@ -54,7 +54,7 @@ async def found(db: Connection, call: Call) -> Row:
     return row
 
 
-def whose(call: Call) -> Row:
+def stack_owner(call: ApiRequest) -> Row:
     """Who asks, as a stack says whose it is; `is_narrow`: with a credential that must not borrow a member's rights."""
     identity = call.identity
     is_narrow = bool(identity.access_limited or identity.trust_id)

@@ -9,10 +9,10 @@ from typing import Any
 import sqlalchemy as sa
 
 from core.api.body import decoded
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.route import PUBLIC, Route
-from core.api.schema import plain_object
+from core.api.schema import any_object
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.fair_lock import ASKER
@@ -20,12 +20,12 @@ from core.sql.rows import Row
 from stackd.admin_rights import admins_of, givers
 from stackd.api import hidden_parameters, view
 from stackd.api.lookup import found
-from stackd.api.stacks import ONE, check_rest, plainly
+from stackd.api.stacks import ONE, check_not_in_progress, plainly
 from stackd.db import snapshots, stacks
 from stackd.engine import retirement, rollback
 from stackd.fault import StackFault
 from stackd.resources import wait_conditions
-from stackd.resources.base import Task
+from stackd.resources.base import ResourceContext
 from stackd.resources.registry import kind_of
 from stackd.resources.server import AGENT
 from stackd.service import Service
@@ -57,7 +57,7 @@ class Resources:
             Route("GET", f"{ONE}/resources", "resource:index", plainly(self.index)),
             Route("GET", one, "resource:show", self.show),
             Route("GET", f"{one}/metadata", "resource:metadata", self.metadata),
-            Route("PATCH", one, "resource:mark_unhealthy", self.mark, 200, plain_object),
+            Route("PATCH", one, "resource:mark_unhealthy", self.mark, 200, any_object),
             Route("POST", f"{one}/signal", "resource:signal", self.signal, 200),
             *(
                 Route(method, "/signal/{resource_id}/{secret}", PUBLIC, self.hear, 200)
@@ -67,10 +67,10 @@ class Resources:
             Route("GET", f"{ONE}/events", "events:index", self.events),
             Route("GET", f"{one}/events", "events:index", self.events),
             Route("GET", f"{one}/events/{{event_id}}", "events:show", self.event),
-            Route("POST", f"{ONE}/actions", "actions:action", self.act, 200, plain_object),
+            Route("POST", f"{ONE}/actions", "actions:action", self.act, 200, any_object),
         ]
 
-    async def index(self, call: Call) -> dict[str, Any]:
+    async def index(self, call: ApiRequest) -> dict[str, Any]:
         """All of them; with `nested_depth` those of stacks within, too."""
         depth = _number(call, "nested_depth", 0, stacks.DEPTH_MAX)
         async with self._database.read() as db:
@@ -101,13 +101,15 @@ class Resources:
     async def _within(self, db: Connection, row: Row, depth: int) -> list[tuple[Row, Row]]:
         held = [(row, one) for one in _visible(await stacks.resources_of(db, row["id"]))]
         if depth:
-            inner = await rows.among(db, stacks.TABLE, "owner_id", [row["id"]], "created_us", "id")
+            inner = await rows.filter_in(
+                db, stacks.TABLE, "owner_id", [row["id"]], "created_us", "id"
+            )
             for one in inner:
                 if not one["deleted_us"]:
                     held += await self._within(db, one, depth - 1)
         return held
 
-    async def _one(self, db: Connection, call: Call) -> tuple[Row, Row]:
+    async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """A stack and its resource. Raises Fault 404."""
         owner, name = await found(db, call), call.variables["resource_name"]
         for row in await stacks.named(db, owner["id"], name):
@@ -117,7 +119,7 @@ class Resources:
         text = f"The Resource ({name[:255]}) could not be found in Stack {owner['name']}."
         raise StackFault(404, "ResourceNotFound", text)
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One, with its attributes."""
         async with self._database.read() as db:
             owner, row = await self._one(db, call)
@@ -129,13 +131,13 @@ class Resources:
         shown["required_by"] = sorted(one["name"] for one in held if row["name"] in one["needs"])
         return {"resource": shown}
 
-    async def metadata(self, call: Call) -> dict[str, Any]:
+    async def metadata(self, call: ApiRequest) -> dict[str, Any]:
         """What its template says of it; of a server with Heat's agents what they are told, too."""
         async with self._database.read() as db:
             owner, row = await self._one(db, call)
             told = row["metadata"]
             if row["properties"].get("user_data_format") == AGENT:
-                task = Task(self._service, owner, row, row["properties"])
+                task = ResourceContext(self._service, owner, row, row["properties"])
                 told = await kind_of(row["kind"], row["name"]).read(db, task)
                 told["deployments"] = [
                     hidden_parameters.config(call, one) for one in told["deployments"]
@@ -143,7 +145,7 @@ class Resources:
             is_withheld = await hidden_parameters.withholds(db, call, owner)
         return {"metadata": hidden_parameters.withheld(told) if is_withheld else told}
 
-    async def mark(self, call: Call) -> None:
+    async def mark(self, call: ApiRequest) -> None:
         """It is not well: the next update makes another in its place."""
         if not isinstance(call.body.get("mark_unhealthy"), bool):
             raise bad_request("Missing mandatory (mark_unhealthy) key from mark unhealthy request")
@@ -165,7 +167,7 @@ class Resources:
             await rows.update(db, stacks.RESOURCES, row["id"], columns)
             await stacks.note(db, self._service, owner, {**row, **columns})
 
-    async def signal(self, call: Call) -> None:
+    async def signal(self, call: ApiRequest) -> None:
         """Somebody with a token says something to a resource."""
         payload = _signal_data(call)
         if "unset_hook" in payload:
@@ -190,9 +192,9 @@ class Resources:
         await rows.update(db, stacks.RESOURCES, row["id"], {"data": {**data, "cleared": asked}})
         told = {**row, "reason": f"Hook {hook} is cleared"}
         await stacks.note(db, self._service, owner, told)
-        await stacks.look_now(db, self._service, owner["root_id"])
+        await stacks.wake_worker(db, self._service, owner["root_id"])
 
-    async def _known(self, call: Call) -> Row:
+    async def _known(self, call: ApiRequest) -> Row:
         """The resource whose secret a stranger knows. Raises Fault 404."""
         async with self._database.read() as db:  # strangers may ask, and keep no writer waiting
             row = await rows.by_id(db, stacks.RESOURCES, call.variables["resource_id"])
@@ -204,15 +206,15 @@ class Resources:
             raise StackFault(404, "EntityNotFound", text)
         return row
 
-    async def read(self, call: Call) -> dict[str, Any]:
+    async def read(self, call: ApiRequest) -> dict[str, Any]:
         """What a guest is to do, for who knows the secret of the address."""
         row = await self._known(call)
         async with self._database.read() as db:
             owner = await stacks.get(db, row["stack_id"])
-            task = Task(self._service, owner, row, row["properties"])
+            task = ResourceContext(self._service, owner, row, row["properties"])
             return await kind_of(row["kind"], row["name"]).read(db, task)
 
-    async def hear(self, call: Call) -> None:
+    async def hear(self, call: ApiRequest) -> None:
         """Somebody who knows the secret of its address says something to a resource."""
         payload = _signal_data(call)
         await self._tell(await self._known(call), payload)
@@ -235,12 +237,14 @@ class Resources:
         kind = kind_of(row["kind"], row["name"])
         data, reason = kind.heard(row["data"], payload)
         await rows.update(db, stacks.RESOURCES, row["id"], {"data": data})
-        await kind.follow(db, Task(self._service, owner, {**row, "data": data}, row["properties"]))
+        await kind.follow(
+            db, ResourceContext(self._service, owner, {**row, "data": data}, row["properties"])
+        )
         told = {**row, "action": "SIGNAL", "status": stacks.COMPLETE, "reason": instead or reason}
         await stacks.note(db, self._service, owner, told)
-        await stacks.look_now(db, self._service, owner["root_id"])
+        await stacks.wake_worker(db, self._service, owner["root_id"])
 
-    async def events(self, call: Call) -> dict[str, Any]:
+    async def events(self, call: ApiRequest) -> dict[str, Any]:
         """What has happened, the earliest first; with `nested_depth` in the stacks within, too, also in those that have gone."""
         depth, held = _number(call, "nested_depth", 0, stacks.DEPTH_MAX), stacks.EVENTS.c
         limit = _number(call, "limit", EVENTS_LISTED_MAX, EVENTS_LISTED_MAX)
@@ -255,7 +259,7 @@ class Resources:
             tree = stacks.tree(root["id"], depth)
             mine = held.stack_id.in_(tree)
             if marker := call.query.get("marker"):
-                last = await rows.first(db, sa.select(*order).where(mine, held.id == marker))
+                last = await rows.fetch_one(db, sa.select(*order).where(mine, held.id == marker))
                 if last is not None:
                     place, at = sa.tuple_(*order), tuple(last.values())
                     conditions.append(place < at if descending else place > at)
@@ -263,9 +267,9 @@ class Resources:
                     return {"events": []}
             statement = sa.select(stacks.EVENTS).where(mine, *conditions).limit(limit)
             ordered = statement.order_by(*(one.desc() if descending else one for one in order))
-            several = await rows.rows(db, ordered)
+            several = await rows.fetch_all(db, ordered)
             names = sa.select(*stacks.TABLE.c["id", "name", "project_id"])
-            owners = await rows.rows(db, names.where(stacks.TABLE.c.id.in_(tree)))
+            owners = await rows.fetch_all(db, names.where(stacks.TABLE.c.id.in_(tree)))
         by_id = {one["id"]: one for one in owners}
         for row in several:  # Heat's client finds the path to a stack within by its name here
             begins = (row["action"], row["status"]) == (stacks.CREATE, stacks.IN_PROGRESS)
@@ -274,7 +278,7 @@ class Resources:
         more = [{"href": view.url(call, root), "rel": "root_stack"}] if depth else []
         return {"events": [view.event(call, by_id[row["stack_id"]], row, *more) for row in several]}
 
-    async def event(self, call: Call) -> dict[str, Any]:
+    async def event(self, call: ApiRequest) -> dict[str, Any]:
         """One of them."""
         async with self._database.read() as db:
             owner = await found(db, call)
@@ -289,7 +293,7 @@ class Resources:
             }
         }
 
-    async def act(self, call: Call) -> Answer:
+    async def act(self, call: ApiRequest) -> ApiResponse:
         """Stop what is being done, with or without going back; check, suspend or resume all resources."""
         if len(call.body) != 1:
             raise bad_request("Action specified must be exactly one of " + ", ".join(ACTIONS))
@@ -308,8 +312,8 @@ class Resources:
             if columns:
                 columns |= {"revision": row["revision"] + 1, "begun_us": self._service.now_us()}
                 row = await stacks.change(db, self._service, row, **columns)
-                await stacks.go_on(db, self._service, row)
-        return Answer(None)
+                await stacks.enqueue(db, self._service, row)
+        return ApiResponse(None)
 
     async def _stop(self, db: Connection, row: Row, columns: Row) -> None:
         """What ends with an action that is cancelled, after which the stack has these columns."""
@@ -328,9 +332,9 @@ class Resources:
         held, table = stacks.RESOURCES.c, stacks.TABLE.c
         going = held.action == stacks.DELETE, held.status == stacks.IN_PROGRESS
         every = stacks.RESOURCES.select().where(held.stack_id.in_(stacks.tree(stack_id)), *going)
-        for one in await rows.rows(db, every):
+        for one in await rows.fetch_all(db, every):
             its = table.id == one["physical_id"], table.owner_id == one["stack_id"]
-            inner = await rows.first(db, stacks.TABLE.select().where(*its))
+            inner = await rows.fetch_one(db, stacks.TABLE.select().where(*its))
             if kind_of(one["kind"], one["name"]).only_waits and not (inner and inner["deleted_us"]):
                 await rows.update(db, stacks.RESOURCES, one["id"], ended)
             if inner is not None and inner["status"] == stacks.IN_PROGRESS:
@@ -341,7 +345,7 @@ class Resources:
 
     def _round(self, row: Row, action: str) -> Row:
         """What begins with something that is done with each resource; nothing when it has been. Raises Fault 409."""
-        check_rest(row)
+        check_not_in_progress(row)
         if row["action"] == action != stacks.CHECK and row["status"] == stacks.COMPLETE:
             return {}
         reason = f"Stack {action} started"
@@ -357,7 +361,7 @@ def _is_paused_retired(resource: Row) -> bool:
 async def _paused_retired(db: Connection, stack_id: str, name: str) -> list[Row]:
     columns = stacks.RESOURCES.c
     conditions = columns.stack_id == stack_id, columns.name == name, columns.replaced
-    retired = await rows.rows(db, stacks.RESOURCES.select().where(*conditions))
+    retired = await rows.fetch_all(db, stacks.RESOURCES.select().where(*conditions))
     return list(filter(_is_paused_retired, retired))
 
 
@@ -368,7 +372,7 @@ def _visible(resources: list[Row]) -> list[Row]:
     return [*current.values(), *(row for name, row in paused.items() if name not in current)]
 
 
-def _signal_data(call: Call) -> Row:
+def _signal_data(call: ApiRequest) -> Row:
     """Return the signal's data. Clients send `null` or no body for none. Raises Fault 400."""
     try:
         payload = decoded(call.raw) if call.raw.strip() else None
@@ -387,14 +391,16 @@ async def _parent_resources(db: Connection, stack: Row) -> dict[str, Row]:
         columns.stack_id == table.owner_id,
         columns.physical_id == table.id,
     )
-    return {row["id"]: {"parent_resource": row["name"]} for row in await rows.rows(db, statement)}
+    return {
+        row["id"]: {"parent_resource": row["name"]} for row in await rows.fetch_all(db, statement)
+    }
 
 
 def _without_values(row: Row) -> Row:
     return {**row, "attributes": hidden_parameters.withheld(row["attributes"])}
 
 
-def _number(call: Call, name: str, usual: int, most: int) -> int:
+def _number(call: ApiRequest, name: str, usual: int, most: int) -> int:
     """One that a list asks for. Raises Fault 400."""
     given = call.query.get(name) or str(usual)
     if not given.isascii() or not given.isdigit() or len(given) > 20:
@@ -402,7 +408,7 @@ def _number(call: Call, name: str, usual: int, most: int) -> int:
     return min(int(given), most)
 
 
-def _order(call: Call, *, is_nested: bool) -> tuple[list[sa.Column[Any]], bool]:
+def _order(call: ApiRequest, *, is_nested: bool) -> tuple[list[sa.Column[Any]], bool]:
     """Columns that give each event its place, and whether backwards. By other keys than these Heat's client sorts itself. Raises Fault 400."""
     direction = call.query.get("sort_dir") or "asc"
     if direction not in {"asc", "desc"}:
@@ -414,7 +420,7 @@ def _order(call: Call, *, is_nested: bool) -> tuple[list[sa.Column[Any]], bool]:
     return [stacks.EVENTS.c[name] for name in names], direction == "desc"
 
 
-def _filters(call: Call, columns: Mapping[str, str]) -> dict[str, list[str]]:
+def _filters(call: ApiRequest, columns: Mapping[str, str]) -> dict[str, list[str]]:
     """The values that a list asks for, by their columns: of several for one, any will do."""
     found = defaultdict[str, list[str]](list)
     for name, value in call.query.fields:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Route
-from core.api.schema import Shape, nullable, text
+from core.api.schema import ObjectSchema, nullable, text
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -14,7 +14,14 @@ from stackd import abandon_adopt, restore
 from stackd.admin_rights import givers, is_closed
 from stackd.api import hidden_parameters
 from stackd.api.lookup import found
-from stackd.api.stacks import ONE, check_rest, check_rights, checked, plainly, take_over
+from stackd.api.stacks import (
+    ONE,
+    change_owner,
+    check_not_in_progress,
+    check_rights,
+    checked,
+    plainly,
+)
 from stackd.api.view import masked
 from stackd.cloudformation.template import is_amazon
 from stackd.db import snapshots, stacks
@@ -24,7 +31,7 @@ from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.resources.server import makes_volumes
 from stackd.service import Service
 
-GIVEN = Shape({"name": nullable(text(0, 255))})
+GIVEN = ObjectSchema({"name": nullable(text(0, 255))})
 # their properties name no image or backup of their own; the template of the last may be another by then
 NOT_KEPT = ("AWS::EC2::", "AWS::AutoScaling::Instance", "AWS::CloudFormation::Stack")
 
@@ -47,7 +54,7 @@ class Snapshots:
             Route("POST", f"{one}/restore", "stacks:restore_snapshot", plainly(self.restore), 202),
         ]
 
-    async def _one(self, db: Connection, call: Call) -> tuple[Row, Row]:
+    async def _one(self, db: Connection, call: ApiRequest) -> tuple[Row, Row]:
         """A stack and its snapshot. Raises Fault 404."""
         stack, name = await found(db, call), call.variables["snapshot_id"]
         row = await rows.by_id(db, snapshots.TABLE, name)
@@ -56,13 +63,13 @@ class Snapshots:
             raise StackFault(404, "EntityNotFound", text_)
         return stack, row
 
-    async def index(self, call: Call) -> dict[str, Any]:
+    async def index(self, call: ApiRequest) -> dict[str, Any]:
         """All of a stack; what is in one is shown with it alone."""
         async with self._database.read() as db:
             held = await snapshots.of_stack(db, (await found(db, call))["id"])
         return {"snapshots": [shown({**row, "data": None}) for row in held]}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         async with self._database.read() as db:
             stack, row = await self._one(db, call)
@@ -71,12 +78,12 @@ class Snapshots:
             row["data"] = await self._service.offload(masked, {"wanted": row["data"]}, told)
         return {"snapshot": shown(row)}
 
-    async def create(self, call: Call) -> dict[str, Any]:
+    async def create(self, call: ApiRequest) -> dict[str, Any]:
         """Begin to take one: images of servers and backups of volumes."""
         check_rights(call)
         async with self._database.write() as db:
             stack = await found(db, call)
-            check_rest(stack)
+            check_not_in_progress(stack)
             await _check_kept(db, stack)
             name = call.body.get("name") or f"snapshot-{stack['name']}"[:255]
             row = await snapshots.begin(db, self._service, stack, name)
@@ -88,23 +95,25 @@ class Snapshots:
         columns |= {"revision": stack["revision"] + 1, "begun_us": self._service.now_us()}
         columns["reason"] = f"Stack {action} started"
         stack = await stacks.change(db, self._service, stack, **columns)
-        await stacks.go_on(db, self._service, stack)
+        await stacks.enqueue(db, self._service, stack)
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Forget one, with its images and backups."""
         async with self._database.together() as db:
             stack, row = await self._one(db, call)
             if row["status"] == stacks.IN_PROGRESS:
                 raise StackFault(409, "ActionInProgress", "The snapshot is still being taken.")
             if row["id"] == restore.of(stack["former"]).get("id"):
-                check_rest(stack)  # a change may go back to it
+                check_not_in_progress(stack)  # a change may go back to it
             if row["id"] == restore.of(stack["wanted"]).get("id"):
-                check_rest(stack)
-                await rollback.take_back(db, stack["id"], lambda new, _: restore.is_unready(new))
+                check_not_in_progress(stack)
+                await rollback.restore_replaced(
+                    db, stack["id"], lambda new, _: restore.is_unready(new)
+                )
                 await snapshots.end_restoration(db, stack["id"])
             await snapshots.remove(db, self._service, stack, row)
 
-    async def restore(self, call: Call) -> Answer:
+    async def restore(self, call: ApiRequest) -> ApiResponse:
         """Make the stack what it was."""
         check_rights(call)
         async with self._database.read() as db:
@@ -122,14 +131,14 @@ class Snapshots:
             raise invalid(error) from None
         async with self._database.write() as db:
             stack, _ = await self._one(db, call)
-            check_rest(stack)
+            check_not_in_progress(stack)
             if stack["action"] == stacks.SUSPEND:  # a server that sleeps is not rebuilt
                 text_ = "Restoring a stack when it is suspended is not supported: resume it first."
                 raise StackFault(400, "NotSupported", text_)
-            await take_over(self._service, db, call, stack)
+            await change_owner(self._service, db, call, stack)
             former = {"wanted": wanted, "former": restore.stopped(stack["wanted"])}
             await self._begin(db, stack, stacks.RESTORE, **former)
-        return Answer(None)
+        return ApiResponse(None)
 
 
 async def _check_kept(db: Connection, stack: Row) -> None:

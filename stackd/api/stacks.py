@@ -14,10 +14,10 @@ from urllib.parse import quote
 import msgspec
 import sqlalchemy as sa
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import Shape, boolean, integer, nullable, text
+from core.api.schema import ObjectSchema, boolean, integer, nullable, text
 from core.errors import Refused
 from core.sql import rows
 from core.sql.database import Connection
@@ -26,7 +26,7 @@ from stackd import abandon_adopt, custom_constraints, quota, restore, sources
 from stackd.admin_rights import givers, is_closed
 from stackd.api import hidden_parameters, view
 from stackd.api.consoles import with_consoles
-from stackd.api.lookup import found, own, whose
+from stackd.api.lookup import found, own, stack_owner
 from stackd.db import exports, snapshots, stacks
 from stackd.fault import (
     MALFORMED_VALUE_ERRORS,
@@ -35,14 +35,19 @@ from stackd.fault import (
     invalid,
     reraise_programming_error,
 )
-from stackd.resources.base import Task
+from stackd.resources.base import ResourceContext
 from stackd.service import Service
-from stackd.template.definition import Design, Wanted, secrets_of, without_secrets
+from stackd.template.definition import (
+    ResolvedTemplate,
+    StackDefinition,
+    secrets_of,
+    without_secrets,
+)
 from stackd.template.masking import HIDDEN
 from stackd.template.parameters import check_immutable
 from stackd.validation import preview
 from stackd.validation.nested import check_all
-from stackd.validation.outline import NOBODY, Room, outline
+from stackd.validation.outline import NOBODY, ResourceBudget, outline
 from stackd.validation.preview_nested import check_update_supported, levels
 
 T = TypeVar("T")
@@ -51,7 +56,7 @@ ONE = TOP + "/{stack_name}/{stack_id}"
 BODY_BYTES_MAX = 4 << 20  # a template with all its files
 NAME = re.compile(r"[a-zA-Z][a-zA-Z0-9_.-]{0,254}")
 TIMEOUT_MIN_MAX = 1440
-GIVEN = Shape(
+GIVEN = ObjectSchema(
     {
         "stack_name": text(1, 255),
         "timeout_mins": nullable(integer(1, TIMEOUT_MIN_MAX)),
@@ -100,7 +105,7 @@ class _Change(NamedTuple):
 def plainly(handler: Any) -> Any:
     """A template of a form that nobody expects is its user's fault, not ours."""
 
-    async def answer(call: Call) -> Any:
+    async def answer(call: ApiRequest) -> Any:
         try:
             return await handler(call)
         except MALFORMED_VALUE_ERRORS as error:
@@ -164,7 +169,7 @@ class Stacks:
             route("GET", f"{ONE}/outputs/{{output_key}}", "show_output", self.output),
         ]
 
-    async def lead(self, call: Call) -> Answer:
+    async def lead(self, call: ApiRequest) -> ApiResponse:
         """To the path with the id."""
         async with self._database.read() as db:
             row = await found(db, call)
@@ -172,9 +177,9 @@ class Stacks:
         more = call.route.path.removeprefix(f"{TOP}/{{stack_name}}").strip("/").format(**parts)
         query = f"?{call.request.query}" if call.request.query else ""
         where = view.url(call, row, *([more] if more else [])) + query
-        return Answer(None, 302, (("Location", where),))
+        return ApiResponse(None, 302, (("Location", where),))
 
-    async def index(self, call: Call) -> dict[str, Any]:
+    async def index(self, call: ApiRequest) -> dict[str, Any]:
         """The project's stacks, newest first; with `global_tenant` those of all projects."""
         own(call)
         table, query = stacks.TABLE, call.query
@@ -182,15 +187,17 @@ class Stacks:
             call.allow("stacks:global_index")
         async with self._database.read() as db:
             found = sa.select(table.c.id, table.c.tags).where(*_conditions(call))
-            every = await rows.rows(db, found.order_by(*_order(call)))
+            every = await rows.fetch_all(db, found.order_by(*_order(call)))
             names = [row["id"] for row in every if _has_tags(call, row)]
             page = _page(call, names)
             wanted = view.BRIEF.where(table.c.id.in_(page))
-            shown = {row["id"]: row for row in await rows.rows(db, wanted)}
-        answer: dict[str, Any] = {"stacks": [view.brief(call, shown[name]) for name in page]}
+            shown = {row["id"]: row for row in await rows.fetch_all(db, wanted)}
+        answer: dict[str, Any] = {
+            "stacks": [view.render_summary(call, shown[name]) for name in page]
+        }
         return answer | ({"count": len(names)} if query.flag("with_count") else {})
 
-    async def create(self, call: Call) -> Answer:
+    async def create(self, call: ApiRequest) -> ApiResponse:
         """Accept a new stack."""
         try:
             body, held = await self._offload(abandon_adopt.received, call.body)
@@ -201,17 +208,19 @@ class Stacks:
             row |= {"action": stacks.ADOPT, "reason": "Stack ADOPT started"}
         async with self._database.write() as db:
             await stacks.insert(db, self._service, row)
-            await abandon_adopt.take_up(db, self._service, row, held)
+            await abandon_adopt.adopt(db, self._service, row, held)
         self._service.wake()
         body = {"stack": {"id": row["id"], "links": view.links(call, row)}}
-        return Answer(body, headers=(("Location", view.url(call, row)),))
+        return ApiResponse(body, headers=(("Location", view.url(call, row)),))
 
     async def _offload(self, work: Callable[..., T], *given: Any) -> T:
         return await self._service.offload(work, *given)
 
-    async def _wanted(self, call: Call, body: Row, former: Wanted | None = None) -> Wanted:
+    async def _wanted(
+        self, call: ApiRequest, body: Row, former: StackDefinition | None = None
+    ) -> StackDefinition:
         """What a request asks for, with what it may import. Raises TemplateFault."""
-        wanted, is_fetched = await sources.asked_for(self._service, whose(call), body, former)
+        wanted, is_fetched = await sources.asked_for(self._service, stack_owner(call), body, former)
         wanted = await exports.known_to(self._service, call.identity.project_id, wanted)
         parts = [] if former is None else [former.admins]
         parts += [()] if is_fetched else []
@@ -225,7 +234,9 @@ class Stacks:
             wanted = msgspec.structs.replace(wanted, secrets=former.secrets)
         return msgspec.structs.replace(wanted, admins=admins, hiders=hiders)
 
-    async def _noted(self, call: Call, wanted: Wanted, design: Design) -> Row:
+    async def _noted(
+        self, call: ApiRequest, wanted: StackDefinition, design: ResolvedTemplate
+    ) -> Row:
         """What is written down of a request; who gave what it imports had a part in it."""
         found: Row = await self._offload(noted, wanted, design)
         if found["admins"] and found["imports"]:
@@ -234,7 +245,7 @@ class Stacks:
             found["admins"] = givers(call.identity, project_id, found["admins"], *parts)
         return found
 
-    async def _asked(self, call: Call, body: Row) -> tuple[Row, Design]:
+    async def _asked(self, call: ApiRequest, body: Row) -> tuple[Row, ResolvedTemplate]:
         """The row of a new stack, and its design. Raises Fault 400."""
         own(call)
         check_rights(call)
@@ -257,13 +268,15 @@ class Stacks:
             wanted = await self._wanted(call, body)
             row["wanted"] = msgspec.to_builtins(wanted)
             design = await self._offload(checked, self._service, row)
-            await custom_constraints.check(Task(self._service, row, {"data": {}}, {}), design)
+            await custom_constraints.check(
+                ResourceContext(self._service, row, {"data": {}}, {}), design
+            )
             row["wanted"] = await self._noted(call, wanted, design)
         except TemplateFault as error:
             raise invalid(error) from None
         return row, design
 
-    async def preview(self, call: Call) -> dict[str, Any]:
+    async def preview(self, call: ApiRequest) -> dict[str, Any]:
         """What would be made."""
         row, design = await self._asked(call, call.body)
         try:
@@ -271,11 +284,11 @@ class Stacks:
         except TemplateFault as error:
             raise invalid(error) from None
         shown = await self._offload(view.full, call, {**row, "id": NOBODY}, design, NOTHING)
-        secrets = await self._offload(secrets_of, stacks.wanted_of(row["wanted"]))
+        secrets = await self._offload(secrets_of, stacks.load_definition(row["wanted"]))
         found = await self._offload(view.masked, {"wanted": {"secrets": secrets}}, found)
         return {"stack": {**shown, "resources": found}}
 
-    async def show(self, call: Call) -> dict[str, Any]:
+    async def show(self, call: ApiRequest) -> dict[str, Any]:
         """A stack with what it tells."""
         row, is_withheld = await self._given(call)
         design = await self._offload(view.designed, row)
@@ -287,7 +300,7 @@ class Stacks:
             shown["parameters"] |= hidden_parameters.withheld(design.parameters)
         return {"stack": shown}
 
-    async def _changed(self, call: Call, row: Row, held: list[Row]) -> _Change:
+    async def _changed(self, call: ApiRequest, row: Row, held: list[Row]) -> _Change:
         """What a request makes of a stack. Raises Fault 400."""
         stacks.check_outermost(row)
         body = call.body
@@ -297,7 +310,7 @@ class Stacks:
             kept = await self._offload(
                 view.masked, row, await self._offload(hidden_parameters.lent, kept)
             )
-        former = stacks.wanted_of(kept)
+        former = stacks.load_definition(kept)
         patch = call.request.method == "PATCH" or body.get("existing")
         if not patch and not (body.get("template") or body.get("template_url")):
             raise bad_request("No template specified")
@@ -313,9 +326,9 @@ class Stacks:
             design = await self._offload(checked, self._service, wanted)
             if (before := await self._offload(view.designed, row)) is not None:
                 check_immutable(design.template, before.parameters, design.parameters)
-            task = Task(
+            task = ResourceContext(
                 self._service,
-                {**wanted, **whose(call), "project_id": row["project_id"]},
+                {**wanted, **stack_owner(call), "project_id": row["project_id"]},
                 {"data": {}},
                 {},
             )
@@ -327,7 +340,7 @@ class Stacks:
         except TemplateFault as error:
             raise await self._offload(_refusal, call, row, error) from None
 
-    async def preview_update(self, call: Call) -> dict[str, Any]:
+    async def preview_update(self, call: ApiRequest) -> dict[str, Any]:
         """What an update would do to each resource; with `show_nested` to those of stacks within, too."""
         if call.body.get("converge"):  # other services are asked, as by the update
             check_rights(call)
@@ -341,7 +354,7 @@ class Stacks:
         change = await self._changed(call, row, held)
         try:
             asked = {**row, **keeper, "action": stacks.UPDATE, "wanted": change.wanted}
-            own_, *within = await levels(self._service, asked, Room())
+            own_, *within = await levels(self._service, asked, ResourceBudget())
         except Refused as error:
             raise await self._offload(_refusal, call, row, error) from None
         told = await self._offload(view.changes, *own_)
@@ -354,7 +367,7 @@ class Stacks:
                 one["properties"] = hidden_parameters.withheld(one["properties"])
         return {"resource_changes": told}
 
-    async def update(self, call: Call) -> Answer:
+    async def update(self, call: ApiRequest) -> ApiResponse:
         """Accept a change; what was wanted until now is kept, to go back to."""
         check_rights(call)
         async with self._database.read() as db:
@@ -398,13 +411,13 @@ class Stacks:
             grown_bytes = quota.size_of(change.wanted) - row["brief"].get("bytes", 0)
             if grown_bytes > 0:
                 await quota.check(db, row["project_id"], grown_bytes)
-            await take_over(self._service, db, call, row)
-            await stacks.go_on(
+            await change_owner(self._service, db, call, row)
+            await stacks.enqueue(
                 db, self._service, await stacks.change(db, self._service, row, **columns)
             )
-        return Answer(None)
+        return ApiResponse(None)
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Begin to remove it with all in it, whatever is being done with it."""
         check_rights(call)
         async with self._database.write() as db:
@@ -424,12 +437,12 @@ class Stacks:
             columns["wanted"] = {**row["wanted"], "removers": removers}
             if row["action"] == stacks.SNAPSHOT:  # what has begun is known by it
                 await snapshots.end(db, self._service, row, stacks.FAILED, "its stack is deleted")
-            await take_over(self._service, db, call, row)
-            await stacks.go_on(
+            await change_owner(self._service, db, call, row)
+            await stacks.enqueue(
                 db, self._service, await stacks.change(db, self._service, row, **columns)
             )
 
-    async def export(self, call: Call) -> Row:
+    async def export(self, call: ApiRequest) -> Row:
         """All that another cloud, or another stack, needs to take it up."""
         async with self._database.read() as db:
             row = await found(db, call)
@@ -439,12 +452,12 @@ class Stacks:
         parts = ("template", "environment") if is_withheld else ()
         return told | {part: hidden_parameters.withheld(told[part]) for part in parts}
 
-    async def abandon(self, call: Call) -> Row:
+    async def abandon(self, call: ApiRequest) -> Row:
         """The same, and the stack is no more; what it stood for stays."""
         check_rights(call)
         async with self._database.write() as db:
             row = await found(db, call)
-            check_rest(row)
+            check_not_in_progress(row)
             if row["owner_id"] is not None:
                 text_ = f"{row['name']} is within a stack: abandon that"
                 raise StackFault(409, "ActionInProgress", text_)
@@ -453,14 +466,14 @@ class Stacks:
             await abandon_adopt.give_up(db, self._service, row)
         return await self._offload(_open, call, row, told)
 
-    async def template(self, call: Call) -> Any:
+    async def template(self, call: ApiRequest) -> Any:
         """Its template."""
         async with self._database.read() as db:
             row = await found(db, call)
             told = await hidden_parameters.template(db, call, row)
         return await self._offload(view.masked, row, told)
 
-    async def environment(self, call: Call) -> dict[str, Any]:
+    async def environment(self, call: ApiRequest) -> dict[str, Any]:
         """Its environment. Who only reads gets no default for stacks within, which may hide it."""
         row, is_withheld = await self._given(call)
         told = dict(row["wanted"]["environment"])
@@ -482,29 +495,31 @@ class Stacks:
             }
         return {"event_sinks": [], **await self._offload(view.masked, row, told)}
 
-    async def files(self, call: Call) -> dict[str, str]:
+    async def files(self, call: ApiRequest) -> dict[str, str]:
         """Its files."""
         files = dict((await self._row(call))["wanted"]["files"])
         if hidden_parameters.only_reads(call):
             return await self._offload(hidden_parameters.files_without_defaults, files)
         return files
 
-    async def _given(self, call: Call) -> tuple[Row, bool]:
+    async def _given(self, call: ApiRequest) -> tuple[Row, bool]:
         """A stack, and whether what it was given is withheld."""
         async with self._database.read() as db:
             row = await found(db, call)
             return row, await hidden_parameters.is_made_of_hidden(db, call, row)
 
-    async def _row(self, call: Call) -> Row:
+    async def _row(self, call: ApiRequest) -> Row:
         async with self._database.read() as db:
             return await found(db, call)
 
-    async def _told(self, call: Call) -> tuple[Design, stacks.Outputs]:
+    async def _told(self, call: ApiRequest) -> tuple[ResolvedTemplate, stacks.Outputs]:
         row = await self._row(call)
         design = await self._offload(stacks.design_of, row)
         return design, await self._outputs(call, row, design)
 
-    async def _outputs(self, call: Call, row: Row, design: Design) -> stacks.Outputs:
+    async def _outputs(
+        self, call: ApiRequest, row: Row, design: ResolvedTemplate
+    ) -> stacks.Outputs:
         if not design.template.outputs:
             return NOTHING
         async with self._database.read() as db:
@@ -519,7 +534,7 @@ class Stacks:
             return told._replace(values=dict(zip(told.values, values, strict=True)))
         return told
 
-    async def outputs(self, call: Call) -> dict[str, Any]:
+    async def outputs(self, call: ApiRequest) -> dict[str, Any]:
         """Names of what it tells."""
         design, _ = await self._told(call)
         several = design.template.outputs.values()
@@ -527,7 +542,7 @@ class Stacks:
             "outputs": [{"output_key": one.name, "description": view.about(one)} for one in several]
         }
 
-    async def output(self, call: Call) -> dict[str, Any]:
+    async def output(self, call: ApiRequest) -> dict[str, Any]:
         """One thing that it tells."""
         design, told = await self._told(call)
         name = call.variables["output_key"]
@@ -536,7 +551,7 @@ class Stacks:
         return {"output": view.output(design, name, told)}
 
 
-def noted(wanted: Wanted, design: Design) -> Row:
+def noted(wanted: StackDefinition, design: ResolvedTemplate) -> Row:
     """What is written down of a request: of all that it might import, what it does."""
     for name in design.template.outputs:
         design.output(name)
@@ -545,23 +560,23 @@ def noted(wanted: Wanted, design: Design) -> Row:
     return found
 
 
-def _open(call: Call, row: Row, told: Row) -> Row:
+def _open(call: ApiRequest, row: Row, told: Row) -> Row:
     """What a stack's whole tells to who asks."""
     is_whole = not is_closed(row["wanted"], call.identity, row["project_id"])
     return told if is_whole else view.masked(row, hidden_parameters.handed_over(told))
 
 
-def checked(service: Service, row: Row) -> Design:
+def checked(service: Service, row: Row) -> ResolvedTemplate:
     """What a stack is to be, if all of its resources can be. Raises TemplateFault."""
     design = stacks.design_of(row)
     check_all(service, row, design)
     return design
 
 
-def _refusal(call: Call, row: Row, error: Refused) -> StackFault:
+def _refusal(call: ApiRequest, row: Row, error: Refused) -> StackFault:
     """400 for a change of a stack, without what that hides from who asks."""
     is_hidden = is_closed(row["wanted"], call.identity, row["project_id"])
-    secrets = secrets_of(stacks.wanted_of(row["wanted"])) if is_hidden else ()
+    secrets = secrets_of(stacks.load_definition(row["wanted"])) if is_hidden else ()
     return StackFault(400, error.code, without_secrets(error.message, secrets))
 
 
@@ -569,14 +584,14 @@ def _check_change(row: Row) -> bool:
     """Whether a stack is just being changed: who asks last counts. Raises Fault 400, 409 when it cannot be changed now."""
     is_changed = row["status"] == stacks.IN_PROGRESS and row["action"] in CHANGES
     if not is_changed:
-        check_rest(row)
+        check_not_in_progress(row)
     if (row["action"], row["status"]) == (stacks.SUSPEND, stacks.COMPLETE):
         text_ = "Updating a stack when it is suspended is not supported."
         raise StackFault(400, "NotSupported", text_)
     return is_changed
 
 
-def check_rights(call: Call) -> None:
+def check_rights(call: ApiRequest) -> None:
     """A stack goes on with a member's rights, which a narrower credential must not lend it. Raises Fault 403."""
     identity = call.identity
     if identity.access_limited or identity.trust_id:
@@ -586,13 +601,13 @@ def check_rights(call: Call) -> None:
         raise StackFault(403, "Forbidden", text_)
 
 
-async def take_over(service: Service, db: Connection, call: Call, row: Row) -> None:
+async def change_owner(service: Service, db: Connection, call: ApiRequest, row: Row) -> None:
     """Who changes a stack last is who it acts for from then on, in all of it; an administrator from elsewhere only when nobody else is left."""
     if keeper := await _keeper(service, db, call, row):
         await rows.update_where(db, stacks.TABLE, keeper, stacks.TABLE.c.root_id == row["root_id"])
 
 
-async def _keeper(service: Service, db: Connection, call: Call, row: Row) -> Row:
+async def _keeper(service: Service, db: Connection, call: ApiRequest, row: Row) -> Row:
     """The columns that this changes."""
     project_id = row["project_id"]
     is_from_here = call.identity.project_id == project_id
@@ -601,7 +616,7 @@ async def _keeper(service: Service, db: Connection, call: Call, row: Row) -> Row
     return {"user_id": call.identity.user_id, "user_name": call.identity.user_name}
 
 
-def check_rest(row: Row) -> None:
+def check_not_in_progress(row: Row) -> None:
     """Nothing else is being done with it. Raises Fault 409."""
     if row["deleted_us"]:
         raise stacks.absent(row["id"])
@@ -629,7 +644,7 @@ EXACT = {
 EXACT |= {"tenant": "project_id", "username": "user_name"}
 
 
-def _conditions(call: Call) -> list[sa.ColumnElement[bool]]:
+def _conditions(call: ApiRequest) -> list[sa.ColumnElement[bool]]:
     """What is asked of the stacks in a list, without their tags."""
     table, query = stacks.TABLE, call.query
     found = [] if query.flag("global_tenant") else [table.c.project_id == call.identity.project_id]
@@ -646,13 +661,13 @@ def _conditions(call: Call) -> list[sa.ColumnElement[bool]]:
     return found
 
 
-def _order(call: Call) -> tuple[sa.ColumnElement[Any], ...]:
+def _order(call: ApiRequest) -> tuple[sa.ColumnElement[Any], ...]:
     table = stacks.TABLE
     by = table.c[SORTED.get(call.query.get("sort_keys") or "", "created_us")]
     return by if call.query.get("sort_dir") == "asc" else by.desc(), table.c.id
 
 
-def _has_tags(call: Call, row: Row) -> bool:
+def _has_tags(call: ApiRequest, row: Row) -> bool:
     """Whether a stack has the tags that a list asks for."""
     held, query = set(row["tags"]), call.query
 
@@ -667,7 +682,7 @@ def _has_tags(call: Call, row: Row) -> bool:
     )
 
 
-def _page(call: Call, names: list[str]) -> list[str]:
+def _page(call: ApiRequest, names: list[str]) -> list[str]:
     """One page of ids. Raises Fault 400."""
     marker, limit = call.query.get("marker"), call.query.get("limit")
     if marker:

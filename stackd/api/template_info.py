@@ -7,25 +7,32 @@ from typing import Any
 
 import msgspec
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import plain_object
+from core.api.schema import any_object
 from core.sql.columns import NAME_CHARS
 from core.sql.rows import Row
 from stackd import custom_constraints, sources
 from stackd.admin_rights import givers
-from stackd.api.lookup import own, whose
+from stackd.api.lookup import own, stack_owner
 from stackd.api.stacks import BODY_BYTES_MAX, plainly
 from stackd.cloudformation.template import VERSIONS as AMAZON_VERSIONS
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
 from stackd.fault import StackFault, TemplateFault, invalid
 from stackd.resources import unsupported
-from stackd.resources.base import IN_PLACE, NOT_BUILT, UNSUPPORTED, Kind, Property, Task
+from stackd.resources.base import (
+    IN_PLACE,
+    NOT_BUILT,
+    UNSUPPORTED,
+    Property,
+    ResourceContext,
+    ResourceType,
+)
 from stackd.resources.registry import KINDS
 from stackd.service import Service
-from stackd.template.definition import Design, Wanted
+from stackd.template.definition import ResolvedTemplate, StackDefinition
 from stackd.template.functions import Function
 from stackd.template.hot import ALIASES, VERSIONS, Template, nearest
 from stackd.template.languages import dialect_of, parsed
@@ -33,7 +40,7 @@ from stackd.template.parameters import ends, is_missing
 from stackd.template.pattern import fits
 from stackd.template.yaql_client import Expressions
 from stackd.validation import nested as check_within
-from stackd.validation.outline import NOBODY, Room, within
+from stackd.validation.outline import NOBODY, ResourceBudget, within
 
 SUPPORTED = "SUPPORTED"  # as all types are
 AMAZONS = {f"{key}.{version}": version for key, version in AMAZON_VERSIONS.items()}
@@ -65,7 +72,7 @@ class Language:
                 "stacks:validate_template",
                 plainly(self.validate),
                 200,
-                plain_object,
+                any_object,
                 body_bytes_max=BODY_BYTES_MAX,
             ),
             Route("GET", f"{top}/resource_types", "stacks:list_resource_types", self.types),
@@ -91,27 +98,27 @@ class Language:
             Route("GET", f"{top}/build_info", "build_info:build_info", self.build),
         ]
 
-    async def validate(self, call: Call) -> dict[str, Any]:
+    async def validate(self, call: ApiRequest) -> dict[str, Any]:
         """A template's parameters, or what is wrong in it. Of values only those that are given are looked up."""
         own(call)
         borne = _borne(call)
         try:
-            wanted, _ = await sources.asked_for(self._service, whose(call), call.body)
+            wanted, _ = await sources.asked_for(self._service, stack_owner(call), call.body)
             found, design = await self._service.offload(self._validate, call, wanted, borne)
             admins = givers(call.identity, call.identity.project_id)
-            stack = {**whose(call), "action": stacks.INIT, "wanted": {"admins": admins}}
+            stack = {**stack_owner(call), "action": stacks.INIT, "wanted": {"admins": admins}}
             given = {*wanted.environment.parameters, *wanted.environment.parameter_defaults}
             usual = {name: one for name, one in design.parameters.items() if name not in given}
             await custom_constraints.check(
-                Task(self._service, stack, {"data": {}}, {}), design, usual
+                ResourceContext(self._service, stack, {"data": {}}, {}), design, usual
             )
         except TemplateFault as error:
             raise invalid(error) from None
         return found
 
     def _validate(
-        self, call: Call, wanted: Wanted, borne: Collection[str]
-    ) -> tuple[dict[str, Any], Design]:
+        self, call: ApiRequest, wanted: StackDefinition, borne: Collection[str]
+    ) -> tuple[dict[str, Any], ResolvedTemplate]:
         try:
             wanted = msgspec.structs.replace(wanted, region=self._service.region)
             template = parsed(wanted.template)
@@ -127,7 +134,7 @@ class Language:
                 "project_id": call.identity.project_id,
             }
             facts = stacks.facts_of(facts_row)
-            design = Design(wanted, facts, evaluate=Expressions(), unknown=unknown)
+            design = ResolvedTemplate(wanted, facts, evaluate=Expressions(), unknown=unknown)
             stack = {**facts_row, "wanted": msgspec.to_builtins(wanted)}
             warnings = check_within.validate(self._service, stack, design, borne)
         except TemplateFault as error:
@@ -145,7 +152,7 @@ class Language:
             found["Warnings"] = list(warnings.values())
         if call.query.flag("show_nested"):
             try:
-                nested = self._nested(stack, design, Room(), stacks.DEPTH_MAX, borne)
+                nested = self._nested(stack, design, ResourceBudget(), stacks.DEPTH_MAX, borne)
             except TemplateFault as error:
                 raise invalid(error) from None
             if nested:
@@ -159,7 +166,12 @@ class Language:
         return found, design
 
     def _nested(
-        self, stack: Row, design: Design, room: Room, depth: int, borne: Collection[str]
+        self,
+        stack: Row,
+        design: ResolvedTemplate,
+        room: ResourceBudget,
+        depth: int,
+        borne: Collection[str],
     ) -> dict[str, Any]:
         """The same of each template within. Raises TemplateFault."""
         room.take(design)
@@ -180,7 +192,7 @@ class Language:
             found[name] = {**told, "Type": one.type}
         return found
 
-    async def types(self, call: Call) -> dict[str, Any]:
+    async def types(self, call: ApiRequest) -> dict[str, Any]:
         """Names of all types."""
         own(call)
         wanted = call.query.get("name") or ""
@@ -200,7 +212,7 @@ class Language:
             return {"resource_types": told}
         return {"resource_types": names}
 
-    def _known(self, call: Call) -> Kind:
+    def _known(self, call: ApiRequest) -> ResourceType:
         own(call)
         name = call.variables["type_name"]
         if name not in KINDS:
@@ -208,7 +220,7 @@ class Language:
             raise StackFault(404, "EntityNotFound", text)
         return KINDS[name]
 
-    async def schema(self, call: Call) -> dict[str, Any]:
+    async def schema(self, call: ApiRequest) -> dict[str, Any]:
         """Properties and attributes of a type."""
         kind = self._known(call)
         return {
@@ -224,7 +236,7 @@ class Language:
             "description": kind.__doc__ or "",
         }
 
-    async def example(self, call: Call) -> dict[str, Any]:
+    async def example(self, call: ApiRequest) -> dict[str, Any]:
         """A template with one resource of a type, whose properties are parameters."""
         kind, name = self._known(call), call.variables["type_name"]
         own_name = name.rpartition(":")[2]
@@ -265,7 +277,7 @@ class Language:
             },
         }
 
-    async def versions(self, call: Call) -> dict[str, Any]:
+    async def versions(self, call: ApiRequest) -> dict[str, Any]:
         """Versions of the language."""
         own(call)
         names: dict[str, list[str]] = {one: [] for one in VERSIONS}
@@ -282,7 +294,7 @@ class Language:
         told += [{"version": one, "type": "cfn", "aliases": []} for one in AMAZONS]
         return {"template_versions": told}
 
-    async def functions(self, call: Call) -> dict[str, Any]:
+    async def functions(self, call: ApiRequest) -> dict[str, Any]:
         """Functions of a version."""
         own(call)
         told = call.variables["version"].removeprefix("heat_template_version.")
@@ -300,7 +312,7 @@ class Language:
             ]
         }
 
-    async def services(self, call: Call) -> dict[str, Any]:
+    async def services(self, call: ApiRequest) -> dict[str, Any]:
         """Who works on stacks: the API processes themselves."""
         own(call)
         now = time_text(self._service.now_us())
@@ -318,13 +330,13 @@ class Language:
         engine |= {"created_at": now, "updated_at": now, "deleted_at": None, "report_interval": 60}
         return {"services": [engine]}
 
-    async def build(self, call: Call) -> dict[str, Any]:
+    async def build(self, call: ApiRequest) -> dict[str, Any]:
         """Which release this is."""
         own(call)
         return {"api": {"revision": "0.1.0"}, "engine": {"revision": "0.1.0"}}
 
 
-def _borne(call: Call) -> frozenset[str]:
+def _borne(call: ApiRequest) -> frozenset[str]:
     """Kinds of faults that a validation only tells of. Raises Fault 400."""
     codes = set((call.query.get("ignore_errors") or "").split(",")) - {""}
     if others := sorted(codes - {unsupported.ERROR_CODE}):
@@ -386,7 +398,7 @@ def _constraint(one: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _in_amazon_words(
-    name: str, own_name: str, parameters: Mapping[str, Any], kind: Kind
+    name: str, own_name: str, parameters: Mapping[str, Any], kind: ResourceType
 ) -> dict[str, Any]:
     """The example of a type in CloudFormation's language."""
     parts = {"type": "Type", "description": "Description", "default": "Default"}

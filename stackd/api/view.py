@@ -9,7 +9,7 @@ from urllib.parse import quote
 
 import sqlalchemy as sa
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.route import Handler
 from core.sql import rows
 from core.sql.rows import Row
@@ -17,12 +17,12 @@ from stackd.db import stacks
 from stackd.db.software_configs import time_text
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.resources.amazon_user import ACCESS_KEY
-from stackd.resources.base import own_name
+from stackd.resources.base import physical_resource_name
 from stackd.resources.nested import Nested
 from stackd.resources.registry import kind_of
 from stackd.service import Service
 from stackd.template import masking
-from stackd.template.definition import Design
+from stackd.template.definition import ResolvedTemplate
 from stackd.template.hot import Output
 from stackd.template.masking import HIDDEN
 from stackd.validation.preview import Changes
@@ -30,7 +30,7 @@ from stackd.validation.preview import Changes
 SIGNAL = r"rsw1\.[\w=-]+"
 
 
-async def told(service: Service, call: Call, value: Any) -> Any:
+async def render_outputs(service: Service, call: ApiRequest, value: Any) -> Any:
     """What stacks tell; who may not signal gets no address at which anybody may, and no key that writes to buckets."""
     project_id, resources = call.identity.project_id, stacks.RESOURCES
     if call.may("resource:signal", {"project_id": project_id}):
@@ -38,7 +38,7 @@ async def told(service: Service, call: Call, value: Any) -> Any:
     own = sa.select(stacks.TABLE.c.id).where(stacks.TABLE.c.project_id == project_id)
     of_keys = resources.c.kind == ACCESS_KEY, resources.c.stack_id.in_(own)
     async with service.database.read() as db:
-        held = await rows.rows(db, sa.select(resources.c.data).where(*of_keys))
+        held = await rows.fetch_all(db, sa.select(resources.c.data).where(*of_keys))
     keys = (re.escape(one["data"]["key"]) for one in held if one["data"].get("key"))
     return await service.offload(masking.masked, value, re.compile("|".join((SIGNAL, *keys))))
 
@@ -46,21 +46,21 @@ async def told(service: Service, call: Call, value: Any) -> Any:
 def for_readers(service: Service, handler: Handler) -> Handler:
     """An operation that shows something: the same, wherever a template has put such an address or key."""
 
-    async def answer(call: Call) -> Any:
+    async def answer(call: ApiRequest) -> Any:
         found = await handler(call)
-        is_whole = isinstance(found, Answer)  # the way to somewhere else
-        return found if is_whole else await told(service, call, found)
+        is_whole = isinstance(found, ApiResponse)  # the way to somewhere else
+        return found if is_whole else await render_outputs(service, call, found)
 
     return answer
 
 
-def url(call: Call, row: Row, *more: str) -> str:
+def url(call: ApiRequest, row: Row, *more: str) -> str:
     """Where a stack is, or something of it."""
     parts = ("v1", row["project_id"], "stacks", quote(row["name"], safe=""), row["id"], *more)
     return call.url(*parts)
 
 
-def links(call: Call, row: Row, *more: str) -> list[dict[str, str]]:
+def links(call: ApiRequest, row: Row, *more: str) -> list[dict[str, str]]:
     """As Heat gives them."""
     return [{"href": url(call, row, *more), "rel": "self"}]
 
@@ -85,7 +85,7 @@ BRIEF = sa.select(  # all of a stack but its templates, which may be megabytes
 )
 
 
-def brief(call: Call, row: Row) -> dict[str, Any]:
+def render_summary(call: ApiRequest, row: Row) -> dict[str, Any]:
     """A stack in a list; who sees all projects sees whose it is."""
     whose = {"project": row["project_id"]} if call.may("stacks:global_index") else {}
     return {
@@ -111,7 +111,7 @@ def about(one: Output) -> str:
     return one.description or "No description given"
 
 
-def output(design: Design, name: str, outputs: stacks.Outputs) -> dict[str, Any]:
+def output(design: ResolvedTemplate, name: str, outputs: stacks.Outputs) -> dict[str, Any]:
     """One thing that a stack tells, or why it does not."""
     found = {
         "output_key": name,
@@ -122,7 +122,9 @@ def output(design: Design, name: str, outputs: stacks.Outputs) -> dict[str, Any]
     return found if why is None else {**found, "output_error": why}
 
 
-def full(call: Call, row: Row, design: Design | None, outputs: stacks.Outputs) -> dict[str, Any]:
+def full(
+    call: ApiRequest, row: Row, design: ResolvedTemplate | None, outputs: stacks.Outputs
+) -> dict[str, Any]:
     """A stack with its parameters and outputs."""
     parameters = dict(stacks.facts_of(row))
     told = []
@@ -140,7 +142,7 @@ def full(call: Call, row: Row, design: Design | None, outputs: stacks.Outputs) -
         told = [output(design, name, outputs) for name in design.template.outputs]
     description = "" if design is None else design.template.description
     return {
-        **brief(call, {**row, "brief": {"description": description}}),
+        **render_summary(call, {**row, "brief": {"description": description}}),
         "parameters": parameters,
         "outputs": told,
         "template_description": description or "No description",
@@ -151,7 +153,7 @@ def full(call: Call, row: Row, design: Design | None, outputs: stacks.Outputs) -
     }
 
 
-def hidden_in(design: Design) -> set[str]:
+def hidden_in(design: ResolvedTemplate) -> set[str]:
     """Parameters whose values are not to be shown."""
     return {name for name, one in design.template.parameters.items() if one.get("hidden")}
 
@@ -163,7 +165,7 @@ def text_of(value: Any) -> str:
     return value if isinstance(value, str) else str(value)
 
 
-def resource(call: Call, owner: Row, row: Row, *, detail: bool = False) -> dict[str, Any]:
+def resource(call: ApiRequest, owner: Row, row: Row, *, detail: bool = False) -> dict[str, Any]:
     """A resource of a stack."""
     found = {
         "resource_name": row["name"],
@@ -181,14 +183,18 @@ def resource(call: Call, owner: Row, row: Row, *, detail: bool = False) -> dict[
         ],
     }
     if row["physical_id"] and isinstance(kind_of(row["kind"], row["name"]), Nested):
-        inner = {**owner, "name": own_name(owner["name"], row), "id": row["physical_id"]}
+        inner = {
+            **owner,
+            "name": physical_resource_name(owner["name"], row),
+            "id": row["physical_id"],
+        }
         found["links"].append({"href": url(call, inner), "rel": "nested"})
     if detail:
         found |= {"attributes": row["attributes"], "description": ""}
     return found
 
 
-def event(call: Call, owner: Row, row: Row, *more: dict[str, str]) -> dict[str, Any]:
+def event(call: ApiRequest, owner: Row, row: Row, *more: dict[str, str]) -> dict[str, Any]:
     """Something that has happened; `more` are links."""
     name = quote(row["resource_name"], safe="")
     return {
@@ -208,7 +214,7 @@ def event(call: Call, owner: Row, row: Row, *more: dict[str, str]) -> dict[str, 
     }
 
 
-def designed(row: Row) -> Design | None:
+def designed(row: Row) -> ResolvedTemplate | None:
     """What a stack is to be; None when its template was never right."""
     try:
         return stacks.design_of(row)

@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 import sqlalchemy as sa
 
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.query_protocol import FORM, SIGNED, XML, QueryFault, answer, invalid, nested
 from core.api.route import OWN, Route
 from core.errors import Refused
@@ -22,13 +22,13 @@ from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd.admin_rights import givers, is_closed
 from stackd.api import hidden_parameters
-from stackd.api.view import designed, masked, text_of, told
+from stackd.api.view import designed, masked, render_outputs, text_of
 from stackd.cloudformation import change_sets, view
 from stackd.cloudformation.names import change_set_arn, id_in
 from stackd.db import exports, stacks
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.service import Service
-from stackd.template.definition import Design, Wanted, received, without_hidden
+from stackd.template.definition import ResolvedTemplate, StackDefinition, received, without_hidden
 from stackd.template.hot import loaded
 from stackd.template.languages import parsed
 from stackd.template.yaql_client import Expressions
@@ -46,7 +46,7 @@ FAILURES = {"DO_NOTHING": True, "ROLLBACK": False}  # whether the stack stays as
 
 T = TypeVar("T")
 Given = dict[str, Any]
-Handler = Callable[[Call, Given], Awaitable[Mapping[str, Any] | None]]
+Handler = Callable[[ApiRequest, Given], Awaitable[Mapping[str, Any] | None]]
 
 
 class Operation(NamedTuple):
@@ -127,7 +127,7 @@ class CloudFormation:
         """One address for all: the action is a parameter."""
         return [Route(one, "/", OWN, self.answer, streams=True) for one in ("GET", "POST")]
 
-    async def answer(self, call: Call) -> Answer:
+    async def answer(self, call: ApiRequest) -> ApiResponse:
         """Do what a request's parameters ask for."""
         given = nested(call.request.context[FORM])
         action = str(given.get("Action", ""))
@@ -155,13 +155,13 @@ class CloudFormation:
             raise invalid(
                 f"the request has not the form that it must have ({error!r:.80})"
             ) from error
-        shown = None if result is None else await told(self._service, call, result)
-        return Answer(answer(NAMESPACE, action, shown, call.request_id), headers=(XML,))
+        shown = None if result is None else await render_outputs(self._service, call, result)
+        return ApiResponse(answer(NAMESPACE, action, shown, call.request_id), headers=(XML,))
 
     async def _offload(self, work: Callable[..., T], *given: Any) -> T:
         return await self._service.offload(work, *given)
 
-    async def _fetched(self, call: Call, url: str) -> str:
+    async def _fetched(self, call: ApiRequest, url: str) -> str:
         """The template that an object of the caller's project is: `aws cloudformation deploy --s3-bucket` puts long ones there. Raises QueryFault."""
         whose = {"project_id": call.identity.project_id, "user_id": call.identity.user_id}
         try:
@@ -171,7 +171,7 @@ class CloudFormation:
 
     # -- asking the Orchestration API ------------------------------------------------------------
 
-    async def _ask(self, call: Call, method: str, path: str, body: Any = None) -> Any:
+    async def _ask(self, call: ApiRequest, method: str, path: str, body: Any = None) -> Any:
         """One request with the caller's rights. Raises QueryFault."""
         target = f"{NATIVE}/{call.identity.project_id}/{path}"
         status, found = await self._service.apps.ask(call, method, target, body)
@@ -189,7 +189,7 @@ class CloudFormation:
             raise QueryFault("ServiceUnavailable", message, 503)
         raise invalid(message)
 
-    async def _stack(self, db: Connection, call: Call, name: Any) -> Row:
+    async def _stack(self, db: Connection, call: ApiRequest, name: Any) -> Row:
         """A stack by name while it is there, by id or ARN at any time. Raises QueryFault."""
         if not isinstance(name, str) or not name:
             raise invalid("StackName is missing")
@@ -198,7 +198,9 @@ class CloudFormation:
         statement = sa.select(table).where(
             table.c.project_id == call.identity.project_id, sa.or_(alive, table.c.id == wanted)
         )
-        row = await rows.first(db, statement.order_by(table.c.id != wanted))  # an id counts first
+        row = await rows.fetch_one(
+            db, statement.order_by(table.c.id != wanted)
+        )  # an id counts first
         if row is None:
             raise invalid(f"Stack with id {name[:500]} does not exist")
         return row
@@ -232,7 +234,7 @@ class CloudFormation:
 
     # -- stacks ----------------------------------------------------------------------------------
 
-    async def create(self, call: Call, given: Given) -> Given:
+    async def create(self, call: ApiRequest, given: Given) -> Given:
         """CreateStack."""
         body = self._request(given, None)
         stays = _is_true(given.get("DisableRollback"))
@@ -244,11 +246,11 @@ class CloudFormation:
         found = await self._ask(call, "POST", "stacks", body)
         return {"StackId": await self._arn(call, found["stack"]["id"])}
 
-    async def _arn(self, call: Call, stack_id: str) -> str:
+    async def _arn(self, call: ApiRequest, stack_id: str) -> str:
         async with self._database.read() as db:
             return view.arn_of(await self._stack(db, call, stack_id), self._region)
 
-    async def update(self, call: Call, given: Given) -> Given:
+    async def update(self, call: ApiRequest, given: Given) -> Given:
         """UpdateStack."""
         async with self._database.read() as db:
             row = await self._stack(db, call, given.get("StackName"))
@@ -260,13 +262,13 @@ class CloudFormation:
         await self._update(call, row, body)
         return {"StackId": view.arn_of(row, self._region)}
 
-    async def _update(self, call: Call, row: Row, body: Any) -> None:
+    async def _update(self, call: ApiRequest, row: Row, body: Any) -> None:
         """Amazon's stacks do not come back from a removal that has failed. Raises QueryFault."""
         if (row["action"], row["status"]) == (stacks.DELETE, stacks.FAILED):
             raise invalid(f"Stack:{row['name']} is in DELETE_FAILED state and can not be updated.")
         await self._ask(call, "PUT", f"stacks/{row['id']}/{row['id']}", body)
 
-    async def cancel(self, call: Call, given: Given) -> None:
+    async def cancel(self, call: ApiRequest, given: Given) -> None:
         """CancelUpdateStack: of an update alone, never of the rollback that it has just become."""
         async with self._database.together() as db:
             row = await self._stack(db, call, given.get("StackName"))
@@ -275,7 +277,7 @@ class CloudFormation:
             path = f"stacks/{row['id']}/{row['id']}/actions"
             await self._ask(call, "POST", path, {"cancel_update": None})
 
-    async def delete(self, call: Call, given: Given) -> None:
+    async def delete(self, call: ApiRequest, given: Given) -> None:
         """DeleteStack: one that is not there is deleted."""
         async with self._database.read() as db:
             try:
@@ -287,7 +289,7 @@ class CloudFormation:
         if not row["deleted_us"]:
             await self._ask(call, "DELETE", f"stacks/{row['id']}/{row['id']}")
 
-    async def describe(self, call: Call, given: Given) -> Given:
+    async def describe(self, call: ApiRequest, given: Given) -> Given:
         """DescribeStacks."""
         table = stacks.TABLE
         async with self._database.read() as db:
@@ -297,11 +299,11 @@ class CloudFormation:
                 mine = (table.c.project_id == call.identity.project_id, table.c.deleted_us == 0)
                 own = sa.select(table.c.id).where(*mine, table.c.owner_id.is_(None))
                 own = own.order_by(table.c.created_us.desc(), table.c.id)
-                names = [row["id"] for row in await rows.rows(db, own)]
+                names = [row["id"] for row in await rows.fetch_all(db, own)]
         several = [await self._described(call, one) for one in names]  # in turn: they may be long
         return {"Stacks": [one for one in several if one is not None]}
 
-    async def _described(self, call: Call, stack_id: str) -> Given | None:
+    async def _described(self, call: ApiRequest, stack_id: str) -> Given | None:
         async with self._database.read() as db:
             row = await rows.by_id(db, stacks.TABLE, stack_id)
             if row is None:
@@ -316,30 +318,30 @@ class CloudFormation:
                 one["OutputValue"] = await self._offload(masked, row, one["OutputValue"])
         return shown
 
-    async def list_stacks(self, call: Call, given: Given) -> Given:
+    async def list_stacks(self, call: ApiRequest, given: Given) -> Given:
         """ListStacks: also those that have gone."""
         table, wanted = stacks.TABLE, given.get("StackStatusFilter") or ()
         mine = (table.c.project_id == call.identity.project_id, table.c.owner_id.is_(None))
         statement = view.BRIEF.where(*mine).order_by(table.c.created_us.desc(), table.c.id)
         async with self._database.read() as db:
-            found = await rows.rows(db, statement.limit(stacks.STACKS_MAX))
+            found = await rows.fetch_all(db, statement.limit(stacks.STACKS_MAX))
         several = [view.summary(row, self._region) for row in found]
         return {
             "StackSummaries": [one for one in several if not wanted or one["StackStatus"] in wanted]
         }
 
-    async def events(self, call: Call, given: Given) -> Given:
+    async def events(self, call: ApiRequest, given: Given) -> Given:
         """DescribeStackEvents, the newest first."""
         table = stacks.EVENTS
         async with self._database.read() as db:
             owner = await self._stack(db, call, given.get("StackName"))
             statement = sa.select(table).where(table.c.stack_id == owner["id"])
-            found = await rows.rows(db, statement.order_by(table.c.number.desc()))
+            found = await rows.fetch_all(db, statement.order_by(table.c.number.desc()))
         return {"StackEvents": [view.event(owner, row, self._region) for row in found]}
 
     # -- resources -------------------------------------------------------------------------------
 
-    async def _resources(self, call: Call, name: Any) -> tuple[Row, list[Row]]:
+    async def _resources(self, call: ApiRequest, name: Any) -> tuple[Row, list[Row]]:
         async with self._database.read() as db:
             owner = await self._stack(db, call, name)
             held = await stacks.resources_of(db, owner["id"])
@@ -349,7 +351,7 @@ class CloudFormation:
                 ]
         return owner, [row for row in held if not row["replaced"]]
 
-    async def resources(self, call: Call, given: Given) -> Given:
+    async def resources(self, call: ApiRequest, given: Given) -> Given:
         """DescribeStackResources, of a stack or of the one that something belongs to."""
         name = given.get("StackName")
         if wanted := given.get("PhysicalResourceId"):
@@ -359,7 +361,7 @@ class CloudFormation:
         several = [row for row in found if one in {None, row["name"]}]
         return {"StackResources": [view.resource(owner, row, self._region) for row in several]}
 
-    async def _owner_of(self, call: Call, physical_id: str) -> str:
+    async def _owner_of(self, call: ApiRequest, physical_id: str) -> str:
         """The id of the project's stack that something belongs to. Raises QueryFault."""
         held, homes = stacks.RESOURCES.c, stacks.TABLE.c
         mine = (held.physical_id == physical_id, homes.project_id == call.identity.project_id)
@@ -367,12 +369,12 @@ class CloudFormation:
             stacks.RESOURCES, stacks.TABLE, homes.id == held.stack_id
         )
         async with self._database.read() as db:
-            row = await rows.first(db, statement.where(*mine, homes.deleted_us == 0))
+            row = await rows.fetch_one(db, statement.where(*mine, homes.deleted_us == 0))
         if row is None:
             raise invalid(f"Stack for {physical_id[:200]} does not exist")
         return str(row["id"])
 
-    async def resource(self, call: Call, given: Given) -> Given:
+    async def resource(self, call: ApiRequest, given: Given) -> Given:
         """DescribeStackResource."""
         owner, found = await self._resources(call, given.get("StackName"))
         name = str(given.get("LogicalResourceId"))
@@ -381,7 +383,7 @@ class CloudFormation:
                 return {"StackResourceDetail": view.resource(owner, row, self._region, detail=True)}
         raise invalid(f"Resource {name[:200]} does not exist for stack {owner['name']}")
 
-    async def list_resources(self, call: Call, given: Given) -> Given:
+    async def list_resources(self, call: ApiRequest, given: Given) -> Given:
         """ListStackResources."""
         owner, found = await self._resources(call, given.get("StackName"))
         several = [view.resource(owner, row, self._region, detail=True) for row in found]
@@ -392,7 +394,7 @@ class CloudFormation:
 
     # -- templates -------------------------------------------------------------------------------
 
-    async def template(self, call: Call, given: Given) -> Given:
+    async def template(self, call: ApiRequest, given: Given) -> Given:
         """GetTemplate."""
         async with self._database.read() as db:
             stack_id = None
@@ -414,7 +416,7 @@ class CloudFormation:
         text = found if isinstance(found, str) else msgspec.json.encode(found).decode()
         return {"TemplateBody": text, "StagesAvailable": ["Original", "Processed"]}
 
-    async def summarize(self, call: Call, given: Given) -> Given:
+    async def summarize(self, call: ApiRequest, given: Given) -> Given:
         """GetTemplateSummary."""
         if given.get("StackName"):
             async with self._database.read() as db:
@@ -434,7 +436,7 @@ class CloudFormation:
             "DeclaredTransforms": [],
         }
 
-    async def validate(self, call: Call, given: Given) -> Given:
+    async def validate(self, call: ApiRequest, given: Given) -> Given:
         """ValidateTemplate."""
         template = self._request(given, None)["template"]
         judged = await self._ask(call, "POST", "validate", {"template": template})
@@ -446,14 +448,14 @@ class CloudFormation:
         several = [{name: one[name] for name in names} for one in view.declared(raw, found)]
         return {"Parameters": several, "Description": found.description or None}
 
-    async def list_exports(self, call: Call, given: Given) -> Given:
+    async def list_exports(self, call: ApiRequest, given: Given) -> Given:
         """ListExports."""
         del given
         async with self._database.read() as db:
             held = await exports.of_project(db, call.identity.project_id)
             names = {one["stack_id"] for one in held}
             statement = view.BRIEF.where(stacks.TABLE.c.id.in_(names))
-            owners = {row["id"]: row for row in await rows.rows(db, statement)}
+            owners = {row["id"]: row for row in await rows.fetch_all(db, statement)}
         return {
             "Exports": [
                 {
@@ -466,7 +468,7 @@ class CloudFormation:
             ]
         }
 
-    async def list_imports(self, call: Call, given: Given) -> Given:
+    async def list_imports(self, call: ApiRequest, given: Given) -> Given:
         """ListImports."""
         name = str(given.get("ExportName"))
         async with self._database.read() as db:
@@ -477,7 +479,7 @@ class CloudFormation:
 
     # -- change sets -----------------------------------------------------------------------------
 
-    async def create_change_set(self, call: Call, given: Given) -> Given:
+    async def create_change_set(self, call: ApiRequest, given: Given) -> Given:
         """CreateChangeSet: what an update would do, or a new stack."""
         name, kind = str(given.get("ChangeSetName")), given.get("ChangeSetType") or "UPDATE"
         if SET_NAME.fullmatch(name) is None:
@@ -515,7 +517,7 @@ class CloudFormation:
         arn = change_set_arn(name, made["id"], row["project_id"], self._region)
         return {"Id": arn, "StackId": view.arn_of(row, self._region)}
 
-    async def _reviewed(self, call: Call, given: Given, *, is_new: bool) -> Row | None:
+    async def _reviewed(self, call: ApiRequest, given: Given, *, is_new: bool) -> Row | None:
         """The stack that a change set is for; None for a new one. Raises QueryFault."""
         async with self._database.read() as db:
             try:
@@ -529,7 +531,7 @@ class CloudFormation:
             raise invalid(text)
         return row
 
-    def _new(self, call: Call, name: str, body: Row, wanted: Wanted) -> Row:
+    def _new(self, call: ApiRequest, name: str, body: Row, wanted: StackDefinition) -> Row:
         """A stack that has a change set and nothing else."""
         identity = call.identity
         return stacks.new_row(
@@ -546,7 +548,7 @@ class CloudFormation:
             disable_rollback=False,
         )
 
-    async def _change_set(self, call: Call, given: Given) -> tuple[Row, Row]:
+    async def _change_set(self, call: ApiRequest, given: Given) -> tuple[Row, Row]:
         """A change set and its stack. Raises QueryFault."""
         name = str(given.get("ChangeSetName"))
         async with self._database.read() as db:
@@ -560,7 +562,7 @@ class CloudFormation:
                 text = f"ChangeSet [{name[:500]}] does not exist"
                 raise QueryFault("ChangeSetNotFound", text, 404) from None
 
-    async def describe_change_set(self, call: Call, given: Given) -> Given:
+    async def describe_change_set(self, call: ApiRequest, given: Given) -> Given:
         """DescribeChangeSet."""
         row, owner = await self._change_set(call, given)
         wanted = msgspec.to_builtins(await self._offload(received, row["request"]))
@@ -573,14 +575,14 @@ class CloudFormation:
             "Changes": [one for one in row["changes"] if "ResourceChange" in one],
         }
 
-    async def list_change_sets(self, call: Call, given: Given) -> Given:
+    async def list_change_sets(self, call: ApiRequest, given: Given) -> Given:
         """ListChangeSets."""
         async with self._database.read() as db:
             owner = await self._stack(db, call, given.get("StackName"))
             found = await change_sets.of_stack(db, owner["id"])
         return {"Summaries": [view.change_set(owner, row, self._region) for row in found]}
 
-    async def delete_change_set(self, call: Call, given: Given) -> Given:
+    async def delete_change_set(self, call: ApiRequest, given: Given) -> Given:
         """DeleteChangeSet."""
         row, _ = await self._change_set(call, given)
         async with self._database.write() as db:
@@ -588,7 +590,7 @@ class CloudFormation:
             await rows.delete(db, table, table.c.id == row["id"])
         return {}
 
-    async def execute_change_set(self, call: Call, given: Given) -> Given:
+    async def execute_change_set(self, call: ApiRequest, given: Given) -> Given:
         """ExecuteChangeSet: as long as the stack is what it was looked at for."""
         row, owner = await self._change_set(call, given)
         arn = change_set_arn(row["name"], row["id"], owner["project_id"], self._region)
@@ -605,16 +607,16 @@ class CloudFormation:
         return {}
 
 
-def _lent(call: Call, row: Row) -> Row:
+def _lent(call: ApiRequest, row: Row) -> Row:
     """A stack as far as who asks may use what it holds."""
     if is_closed(row["wanted"], call.identity, row["project_id"]):
         return {**row, "wanted": without_hidden(row["wanted"])}
     return row
 
 
-def _first_changes(project_id: str, name: str, wanted: Wanted) -> list[dict[str, Any]]:
+def _first_changes(project_id: str, name: str, wanted: StackDefinition) -> list[dict[str, Any]]:
     """What a new stack adds."""
-    design = Design(
+    design = ResolvedTemplate(
         wanted,
         stacks.facts_of({"id": "", "name": name, "project_id": project_id}),
         evaluate=Expressions(),

@@ -8,7 +8,7 @@ from collections.abc import Awaitable, Callable
 from core.api.app import Authenticate
 from core.api.query_protocol import FORM, QueryFault, form_of
 from core.auth import ec2_signature
-from core.auth.ec2_signature import ALGORITHM, Described
+from core.auth.ec2_signature import ALGORITHM, SignedRequest
 from core.auth.identity import Identity
 from core.env import Env
 from core.errors import Refused
@@ -37,7 +37,7 @@ def signed_door(env: Env, by_token: Authenticate, signer_of: SignerOf) -> Authen
         body_hash = await _read(request)
         fields = (part.strip().partition("=") for part in authorization.split(","))
         signature = next((value for name, _, value in fields if name == "Signature"), "")
-        described = Described(
+        described = SignedRequest(
             access,
             signature,
             request.header("host") or "",

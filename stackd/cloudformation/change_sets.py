@@ -26,7 +26,7 @@ async def of_stack(db: Connection, stack_id: str) -> list[Row]:
     """All of a stack, oldest first, without what they ask for: that may be megabytes each."""
     columns = [one for one in TABLE.c if one.name not in {"request", "changes"}]
     statement = sa.select(*columns).where(TABLE.c.stack_id == stack_id)
-    return await rows.rows(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
+    return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
 
 
 async def insert(
@@ -76,7 +76,7 @@ async def get(db: Connection, name: str, stack_id: str | None) -> Row:
     if name.startswith("arn:"):
         row = await rows.by_id(db, TABLE, id_in(name))
     else:
-        found = await rows.matching(db, TABLE, stack_id=stack_id or "", name=name)
+        found = await rows.filter_by(db, TABLE, stack_id=stack_id or "", name=name)
         row = found[0] if found else None
     if row is None or (stack_id is not None and row["stack_id"] != stack_id):
         raise QueryFault("ChangeSetNotFound", f"ChangeSet [{name[:500]}] does not exist", 404)

@@ -18,9 +18,9 @@ from stackd.fault import TemplateFault
 from stackd.template.functions import (
     NOTHING,
     UNKNOWN,
-    Dialect,
     Function,
     Resolver,
+    TemplateVersion,
     as_text,
     has_unknown,
     replaced,
@@ -341,4 +341,4 @@ def is_missing(name: str) -> bool:
     return str(name).startswith("Fn::") and name not in FUNCTIONS
 
 
-DIALECT = Dialect(FUNCTIONS, CONDITIONS, is_missing, names_in)
+DIALECT = TemplateVersion(FUNCTIONS, CONDITIONS, is_missing, names_in)

@@ -13,7 +13,7 @@ from stackd.api import view
 from stackd.cloudformation.names import change_set_arn, stack_arn
 from stackd.db import stacks
 from stackd.db.software_configs import time_text
-from stackd.template.definition import Design
+from stackd.template.definition import ResolvedTemplate
 from stackd.template.hot import Template
 
 OWN_TYPE = "AWS::CloudFormation::Stack"
@@ -74,7 +74,7 @@ def summary(row: Row, region: str) -> dict[str, Any]:
 def stack(
     row: Row,
     region: str,
-    design: Design | None,
+    design: ResolvedTemplate | None,
     told: Mapping[str, Any],
     exported: Mapping[str, str],
 ) -> dict[str, Any]:
@@ -105,7 +105,7 @@ def stack(
     return found | {"Parameters": view.masked(row, parameters(design)), "Outputs": outputs}
 
 
-def parameters(design: Design) -> list[dict[str, str]]:
+def parameters(design: ResolvedTemplate) -> list[dict[str, str]]:
     """The values of a stack's parameters."""
     hidden = view.hidden_in(design)
     return [

@@ -19,7 +19,7 @@ from stackd.fault import StackFault
 from stackd.service import Service
 from stackd.tables import export
 from stackd.tables import stack as stack_table
-from stackd.template.definition import Wanted
+from stackd.template.definition import StackDefinition
 
 TABLE, STACKS = export.export, stack_table.stack
 IMPORT = b'"Fn::ImportValue"'
@@ -28,7 +28,7 @@ IMPORT = b'"Fn::ImportValue"'
 async def of_project(db: Connection, project_id: str) -> list[Row]:
     """All of them, in order of name."""
     statement = sa.select(TABLE).where(TABLE.c.project_id == project_id).order_by(TABLE.c.name)
-    return await rows.rows(db, statement)
+    return await rows.fetch_all(db, statement)
 
 
 async def importers(
@@ -40,7 +40,7 @@ async def importers(
     if not names:
         return found
     statement = sa.select(STACKS.c.name, STACKS.c.brief).where(*alive).order_by(STACKS.c.name)
-    for row in await rows.rows(db, statement):
+    for row in await rows.fetch_all(db, statement):
         for name in found.keys() & set(row["brief"]["imports"]):
             found[name].append(row["name"])
     return found
@@ -48,7 +48,7 @@ async def importers(
 
 async def check_free(db: Connection, stack: Row, kept: Mapping[str, Any] | None = None) -> None:
     """Raise Fault 400 when somebody uses what a stack exports and will not export any more; `kept` is what stays."""
-    held = await rows.matching(db, TABLE, stack_id=stack["id"])
+    held = await rows.filter_by(db, TABLE, stack_id=stack["id"])
     names = {one["name"] for one in held} - (kept or {}).keys()
     for name, users in (await importers(db, stack["project_id"], names)).items():
         if users:
@@ -59,7 +59,7 @@ async def check_free(db: Connection, stack: Row, kept: Mapping[str, Any] | None 
 async def publish(db: Connection, service: Service, stack: Row, told: Mapping[str, Any]) -> str:
     """Write down what a stack exports now; why that cannot be, or "" when it could."""
     for name in told:
-        taken = await rows.matching(db, TABLE, project_id=stack["project_id"], name=name)
+        taken = await rows.filter_by(db, TABLE, project_id=stack["project_id"], name=name)
         if any(one["stack_id"] != stack["id"] for one in taken):
             return f"Export with name {name} is already exported by another stack"
     await remove(db, stack["id"])
@@ -82,10 +82,12 @@ async def givers_of(service: Service, project_id: str, names: Collection[str]) -
         .where(TABLE.c.project_id == project_id, TABLE.c.name.in_(names))
     )
     async with service.database.read() as db:
-        return [tuple(row["wanted"].get("admins") or ()) for row in await rows.rows(db, statement)]
+        return [
+            tuple(row["wanted"].get("admins") or ()) for row in await rows.fetch_all(db, statement)
+        ]
 
 
-async def known_to(service: Service, project_id: str, wanted: Wanted) -> Wanted:
+async def known_to(service: Service, project_id: str, wanted: StackDefinition) -> StackDefinition:
     """What a stack of a project is to be, with what it may import, and where it is."""
     imports = {}
     if IMPORT in msgspec.json.encode(wanted.template):

@@ -17,7 +17,7 @@ from core.sql.rows import Row
 from stackd import abandon_adopt, quota, restore
 from stackd.db import stacks
 from stackd.fault import StackFault
-from stackd.resources.base import Task
+from stackd.resources.base import ResourceContext
 from stackd.restore import HELD
 from stackd.service import Service
 from stackd.tables import snapshot
@@ -31,14 +31,14 @@ async def of_stack(db: Connection, stack_id: str) -> list[Row]:
     """Those of a stack, oldest first, without what is in them: that may be megabytes each."""
     columns = [one for one in TABLE.c if one.name != "data"]
     statement = sa.select(*columns).where(TABLE.c.stack_id == stack_id)
-    return await rows.rows(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
+    return await rows.fetch_all(db, statement.order_by(TABLE.c.created_us, TABLE.c.id))
 
 
 async def all_in(db: Connection, stack_id: str) -> list[Row]:
     """Of the resources of a stack and of all within it: what a snapshot asks about."""
     held = stacks.RESOURCES.c
     statement = sa.select(*held["id", "name", "kind", "data", "properties"])
-    return await rows.rows(db, statement.where(held.stack_id.in_(stacks.tree(stack_id))))
+    return await rows.fetch_all(db, statement.where(held.stack_id.in_(stacks.tree(stack_id))))
 
 
 async def begin(db: Connection, service: Service, stack: Row, name: str) -> Row:
@@ -81,7 +81,7 @@ async def end(db: Connection, service: Service, stack: Row, status: str, reason:
 async def remove(db: Connection, service: Service, stack: Row, row: Row) -> None:
     """Forget one, with its images and backups. Raises Refused, Unavailable."""
     for name, held in _held(row["data"].get("resources") or {}):
-        task = Task(service, stack, {"name": name, "data": {}}, {})
+        task = ResourceContext(service, stack, {"name": name, "data": {}}, {})
         with contextlib.suppress(NotFound):
             await task.ask("DELETE", f"{held['path']}/{held['id']}")
     await rows.delete(db, TABLE, TABLE.c.id == row["id"])
@@ -91,7 +91,7 @@ async def end_restoration(db: Connection, stack_id: str) -> None:
     """Nothing in a stack, or within it, is made of a snapshot from now on."""
     table = stacks.TABLE
     every = sa.select(*table.c["id", "wanted"]).where(table.c.id.in_(stacks.tree(stack_id)))
-    for one in await rows.rows(db, every):
+    for one in await rows.fetch_all(db, every):
         if restore.of(one["wanted"]):
             await rows.update(db, table, one["id"], {"wanted": {**one["wanted"], "restoring": {}}})
 

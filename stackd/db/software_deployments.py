@@ -39,7 +39,9 @@ async def told_of(db: Connection, held: Iterable[Row]) -> list[Row]:
     """Configurations of some deployments with their values, as a server's agent reads them."""
     held = list(held)
     names = {row["config_id"] for row in held}
-    known = {one["id"]: one for one in await rows.among(db, software_configs.TABLE, "id", names)}
+    known = {
+        one["id"]: one for one in await rows.filter_in(db, software_configs.TABLE, "id", names)
+    }
     return [
         {
             **(

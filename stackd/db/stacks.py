@@ -17,7 +17,13 @@ from stackd.fault import StackFault
 from stackd.service import Service
 from stackd.tables import deployment, event, resource, stack, work
 from stackd.template import masking
-from stackd.template.definition import Design, Facts, Wanted, hidden_in, secrets_of
+from stackd.template.definition import (
+    Facts,
+    ResolvedTemplate,
+    StackDefinition,
+    hidden_in,
+    secrets_of,
+)
 from stackd.template.yaql_client import Expressions
 
 TABLE, RESOURCES, EVENTS = stack.stack, resource.resource, event.event
@@ -77,7 +83,7 @@ def new_row(service: Service, name: str, project_id: str, user_id: str, **column
     }
 
 
-def brief_of(wanted: Row, *, hid: bool = False) -> Row:
+def summary(wanted: Row, *, hid: bool = False) -> Row:
     """What lists tell of a stack without its templates, which may be megabytes. What it `hid` once may still be in its resources. Pure."""
     template = wanted.get("template") or {}
     told = template.get("description") or template.get("Description") or ""
@@ -88,13 +94,13 @@ def brief_of(wanted: Row, *, hid: bool = False) -> Row:
 
 async def hides(db: Connection, root_id: str) -> bool:
     """Whether an outermost stack, or one within it, has or had hidden parameters."""
-    every = await rows.rows(db, sa.select(TABLE.c.brief).where(TABLE.c.root_id == root_id))
+    every = await rows.fetch_all(db, sa.select(TABLE.c.brief).where(TABLE.c.root_id == root_id))
     return any(one["brief"].get("hides", True) for one in every)
 
 
 def without_hidden(row: Row, reason: str) -> str:
     """Words of a service or a guest, which all read who see the stack. Pure."""
-    secrets = secrets_of(wanted_of(row["wanted"]))
+    secrets = secrets_of(load_definition(row["wanted"]))
     return str(masking.masked(reason, masking.Texts(secrets))) if secrets else reason
 
 
@@ -121,14 +127,14 @@ def tree(stack_id: str, depth: int = DEPTH_MAX) -> sa.CompoundSelect[Any]:
 
 async def resources_of(db: Connection, *stack_ids: str) -> list[Row]:
     """Their resources, oldest first."""
-    return await rows.among(db, RESOURCES, "stack_id", stack_ids, "created_us", "id")
+    return await rows.filter_in(db, RESOURCES, "stack_id", stack_ids, "created_us", "id")
 
 
 async def named(db: Connection, stack_id: str, *names: str) -> list[Row]:
     """Those of its resources that have these names now, oldest first."""
     held = RESOURCES.c
     found = RESOURCES.select().where(held.stack_id == stack_id, held.name.in_(names))
-    several = await rows.rows(db, found.where(~held.replaced))
+    several = await rows.fetch_all(db, found.where(~held.replaced))
     return sorted(several, key=lambda row: (row["created_us"], row["id"]))
 
 
@@ -141,13 +147,13 @@ async def insert(db: Connection, service: Service, row: Row) -> None:
         if await rows.count(db, TABLE, *alive, TABLE.c.owner_id.is_(None)) >= STACKS_MAX:
             text = f"You have reached the maximum stacks per tenant, {STACKS_MAX}."
             raise StackFault(403, "RequestLimitExceeded", text)
-    brief = brief_of(row["wanted"])
+    brief = summary(row["wanted"])
     check_room = quota.check if row["owner_id"] is None else quota.check_within
     await check_room(db, row["project_id"], brief["bytes"])
     await rows.insert(db, TABLE, {**row, "brief": brief})
     await note(db, service, row, None)
     if row["owner_id"] is None and row["status"] == IN_PROGRESS:
-        await go_on(db, service, row)
+        await enqueue(db, service, row)
 
 
 def check_outermost(row: Row) -> None:
@@ -156,7 +162,7 @@ def check_outermost(row: Row) -> None:
         raise StackFault(409, "ActionInProgress", f"{row['name']} is within a stack: change that")
 
 
-async def go_on(db: Connection, service: Service, row: Row, *, anew: bool = False) -> None:
+async def enqueue(db: Connection, service: Service, row: Row, *, anew: bool = False) -> None:
     """Somebody works on a stack from now on, or still; `anew`: who did is just ending."""
     check_outermost(row)
     if anew or not await JOBS.has(db, row["root_id"], "stack.advance"):
@@ -170,10 +176,10 @@ async def go_on(db: Connection, service: Service, row: Row, *, anew: bool = Fals
             FOR_EVER_S,
         )
         await JOBS.add(db, job)
-    await look_now(db, service, row["root_id"])
+    await wake_worker(db, service, row["root_id"])
 
 
-async def look_now(db: Connection, service: Service, root_id: str) -> None:
+async def wake_worker(db: Connection, service: Service, root_id: str) -> None:
     """Something has happened to a stack that may be waited for: whoever is to look at it later does so now."""
     table = JOBS.table
     waits = (table.c.subject_id == root_id, table.c.owner.is_(None))
@@ -184,7 +190,7 @@ async def look_now(db: Connection, service: Service, root_id: str) -> None:
 async def change(db: Connection, service: Service, row: Row, **columns: Any) -> Row:
     """Change a stack; what it does and how that stands is an event."""
     if "wanted" in columns:
-        columns["brief"] = brief_of(columns["wanted"], hid=row["brief"].get("hides", True))
+        columns["brief"] = summary(columns["wanted"], hid=row["brief"].get("hides", True))
     if "former" in columns and row["status"] != IN_PROGRESS:  # else it goes back as far as before
         await set_rollback_point(db, row["id"])
         if columns["former"] is not None:
@@ -202,7 +208,7 @@ async def set_rollback_point(db: Connection, stack_id: str) -> None:
         del group["data"][GONE_BEFORE]
         await rows.update(db, RESOURCES, group["id"], {"data": group["data"]})
     left = RESOURCES.select().where(RESOURCES.c.stack_id.in_(tree(stack_id)), RESOURCES.c.replaced)
-    for one in await rows.rows(db, left):
+    for one in await rows.fetch_all(db, left):
         await rows.update(db, RESOURCES, one["id"], {"data": {**one["data"], PAST: True}})
 
 
@@ -212,7 +218,7 @@ async def groups_with_removals(db: Connection, stack_id: str) -> list[Row]:
     statement = sa.select(columns.id, columns.data).where(
         columns.stack_id.in_(tree(stack_id)), columns.kind == "OS::Heat::ResourceGroup"
     )
-    return [group for group in await rows.rows(db, statement) if GONE_BEFORE in group["data"]]
+    return [group for group in await rows.fetch_all(db, statement) if GONE_BEFORE in group["data"]]
 
 
 async def break_off(db: Connection, service: Service, owner_id: str) -> None:
@@ -229,7 +235,7 @@ async def break_off(db: Connection, service: Service, owner_id: str) -> None:
     )  # nobody sees after them, and the next action is to ask them
     ended = {"status": FAILED, "reason": BROKEN_OFF}
     await rows.update_where(db, RESOURCES, ended, *at_it, asked)
-    for inner in await rows.among(db, TABLE, "owner_id", [owner_id], "created_us"):
+    for inner in await rows.filter_in(db, TABLE, "owner_id", [owner_id], "created_us"):
         if inner["status"] == IN_PROGRESS and inner["action"] != DELETE:
             text = f"Stack {inner['action']} cancelled: the stack around it has failed"
             changes = {"status": FAILED, "reason": text, "revision": inner["revision"] + 1}
@@ -277,14 +283,14 @@ def facts_of(row: Row) -> Facts:
     }
 
 
-def wanted_of(raw: Mapping[str, Any]) -> Wanted:
+def load_definition(raw: Mapping[str, Any]) -> StackDefinition:
     """As it was stored."""
-    return msgspec.convert(raw, Wanted)
+    return msgspec.convert(raw, StackDefinition)
 
 
-def design_of(row: Row) -> Design:
+def design_of(row: Row) -> ResolvedTemplate:
     """What a stack is to be. Raises TemplateFault."""
-    return Design(wanted_of(row["wanted"]), facts_of(row), evaluate=Expressions())
+    return ResolvedTemplate(load_definition(row["wanted"]), facts_of(row), evaluate=Expressions())
 
 
 class Outputs(NamedTuple):
@@ -299,7 +305,7 @@ def outputs(row: Row, held: Iterable[Row]) -> Outputs:
     return outputs_of(design_of(row), held)
 
 
-def outputs_of(design: Design, held: Iterable[Row]) -> Outputs:
+def outputs_of(design: ResolvedTemplate, held: Iterable[Row]) -> Outputs:
     """The same for who has its design."""
     design.know(held)
     values = {name: design.output(name) for name in design.template.outputs}

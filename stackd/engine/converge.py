@@ -46,25 +46,25 @@ from stackd.db.stacks import (
     UPDATE,
 )
 from stackd.engine import retirement, rollback
-from stackd.engine.reconcile_pass import Look, failure
-from stackd.engine.stack_actions import Round, drift, is_there
+from stackd.engine.reconcile_pass import ReconcilePass, failure
+from stackd.engine.stack_actions import StackActionPass, drift, exists
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
 from stackd.purge import remembered
 from stackd.resources import ignored_changes, references
-from stackd.resources.base import IN_PLACE, Kind, NeedsAdmin, Task
+from stackd.resources.base import IN_PLACE, NeedsAdmin, ResourceContext, ResourceType
 from stackd.resources.nested import Nested
 from stackd.resources.registry import (
     UnsupportedUpdate,
     check_external,
     check_supported,
-    fate,
     is_broken,
     kind_of,
+    plan_update,
     properties_of,
 )
 from stackd.restore import MARK
 from stackd.service import Service
-from stackd.template.definition import Design
+from stackd.template.definition import ResolvedTemplate
 from stackd.template.functions import UNKNOWN
 from stackd.template.hot import RESOURCES_MAX, Definition
 from stackd.template.yaql_client import Expressions
@@ -76,15 +76,15 @@ CLEAN_UP = "CLEAN_UP"  # In-memory action of a nested stack that has retired res
 TOO_MANY = f"Maximum resources per stack exceeded ({RESOURCES_MAX})."
 
 
-LOOKS: Mapping[str, type[Look]] = dict.fromkeys(ROUNDS, Round)
+LOOKS: Mapping[str, type[ReconcilePass]] = dict.fromkeys(ROUNDS, StackActionPass)
 
 
-async def advance(service: Service, root_id: str) -> bool | None:
+async def reconcile_stack_tree(service: Service, root_id: str) -> bool | None:
     """Look once at a stack and all within it: whether anything was done; None when nothing is left to do."""
     table = stacks.TABLE
     at_it = (table.c.root_id == root_id, table.c.status == IN_PROGRESS, table.c.deleted_us == 0)
     async with service.database.read() as db:
-        busy = await rows.rows(
+        busy = await rows.fetch_all(
             db, sa.select(table).where(*at_it).order_by(table.c.created_us, table.c.id)
         )
     root = next((row for row in busy if row["id"] == root_id), None)
@@ -93,11 +93,11 @@ async def advance(service: Service, root_id: str) -> bool | None:
     done = False
     for one in reversed(busy):  # the innermost first
         row = stacks.with_files(one, root["wanted"]["files"])
-        done |= await LOOKS.get(row["action"], Change)(service, row).at_all()
+        done |= await LOOKS.get(row["action"], ConvergePass)(service, row).at_all()
     return done
 
 
-class Change(Look):
+class ConvergePass(ReconcilePass):
     """Towards what a stack is to be: made, updated, taken back or removed."""
 
     def __init__(self, service: Service, stack: Row) -> None:
@@ -140,10 +140,10 @@ class Change(Look):
                 self._retired[row["name"]].append(row)
         failed = _failures(current.values(), revision)
         if failed or self._is_late():
-            if self._is_late() or not any(_is_at_it(row, 0) for row in held):
+            if self._is_late() or not any(_is_in_progress(row, 0) for row in held):
                 await self._fail(failed)
             return
-        settled = {name for name, row in current.items() if _is_settled(row, revision)}
+        settled = {name for name, row in current.items() if _is_converged(row, revision)}
         design.know(current[name] for name in settled)
         if not design.resources.keys() <= settled:
             if not design.resources.keys() <= current.keys():
@@ -212,7 +212,7 @@ class Change(Look):
         """Return True if the root stack is rolling back and must not delete `row`."""
         return retirement.survives_rollback(self._stack, row)
 
-    async def _check_size(self, design: Design) -> None:
+    async def _check_size(self, design: ResolvedTemplate) -> None:
         """Raise TemplateFault when it would be too much with all around and within it; what has been replaced is about to go."""
         held = RESOURCES.c
         old = self._in_tree(), held.replaced, held.physical_id.is_not(None)
@@ -229,7 +229,9 @@ class Change(Look):
         tree = sa.select(table.c.id).where(table.c.root_id == self._stack["root_id"])
         return RESOURCES.c.stack_id.in_(tree)
 
-    async def _in_waves(self, design: Design, current: dict[str, Row], settled: set[str]) -> None:
+    async def _in_waves(
+        self, design: ResolvedTemplate, current: dict[str, Row], settled: set[str]
+    ) -> None:
         """Begin all whose turn it is, then all who have only waited for those of them that are there at once; until one fails."""
         revision = self._stack["revision"]
         places = {name: at for at, name in enumerate(design.resources) if name not in settled}
@@ -238,7 +240,7 @@ class Change(Look):
         while wave := [
             name
             for name in sorted(order.get_ready(), key=places.__getitem__)
-            if not _is_at_it(current.get(name), revision)
+            if not _is_in_progress(current.get(name), revision)
             and not _waits(current.get(name), revision)
             and not self._pauses(current.get(name), (current[one] for one in design.needs[name]))
         ]:
@@ -249,7 +251,7 @@ class Change(Look):
             for row in begun:
                 if row["status"] == IN_PROGRESS and row["revision"] == revision:
                     await self._see_after(row)
-                if _is_settled(row, revision):
+                if _is_converged(row, revision):
                     current[row["name"]] = row
                     design.know([row])
                     order.done(row["name"])
@@ -265,7 +267,9 @@ class Change(Look):
         since_us = max(self._stack["begun_us"], self._service.now_us() - pause_s * 1e6 + 1)
         return any(one["updated_us"] >= since_us for one in before)
 
-    async def _begin(self, design: Design, definition: Definition, row: Row | None) -> None:
+    async def _begin(
+        self, design: ResolvedTemplate, definition: Definition, row: Row | None
+    ) -> None:
         """Make a resource, or change the one that there is; what refuses it is the resource's failure."""
         name = definition.name
         target = design.environment.type_of(name, definition.type)
@@ -300,7 +304,7 @@ class Change(Look):
             await self._refused(fresh, row, f"its properties are not of the form that {target} has")
 
     async def _create_or_update(
-        self, design: Design, kind: Kind, fresh: Row, row: Row | None
+        self, design: ResolvedTemplate, kind: ResourceType, fresh: Row, row: Row | None
     ) -> None:
         """Start the action that turns the current resource `row` into the definition `fresh`."""
         name, target, properties = fresh["name"], fresh["kind"], fresh["properties"]
@@ -317,7 +321,7 @@ class Change(Look):
         compared = properties
         if self._stack["action"] == ROLLBACK:
             compared = kind.rollback_properties(row["properties"], properties)
-        is_same, changes = fate(row, target, compared, unchanged | live, restored)
+        is_same, changes = plan_update(row, target, compared, unchanged | live, restored)
         if await self._is_held("pre-update", fresh, row):  # changed or not
             return
         if action := design.restricted(name, changes, is_same=is_same):
@@ -329,7 +333,9 @@ class Change(Look):
             return
         # A failed update may have retired a resource with exactly this definition. Drift does not
         # count as a difference, or two drifted resources would be exchanged in every pass.
-        differs = self._retired[name] and fate(row, target, properties, unchanged, restored)[1]
+        differs = (
+            self._retired[name] and plan_update(row, target, properties, unchanged, restored)[1]
+        )
         if differs and await self._reinstate(fresh, row, restored, exact=True):
             return
         try:
@@ -344,7 +350,9 @@ class Change(Look):
         owed = restored if restore.is_owed(restored, row) else {}
         await self._update(kind, row, fresh, changes, owed)
 
-    async def _replace(self, design: Design, kind: Kind, fresh: Row, row: Row | None) -> None:
+    async def _replace(
+        self, design: ResolvedTemplate, kind: ResourceType, fresh: Row, row: Row | None
+    ) -> None:
         """Put a matching retired resource in the place of `row`, or else create a new one."""
         restored = design.restored(fresh["name"])
         if await self._reinstate(fresh, row, restored):
@@ -384,7 +392,7 @@ class Change(Look):
         self._done = True
 
     def _has_hook(self, name: str, hook: str) -> bool:
-        environment = stacks.wanted_of(self._stack["wanted"]).environment
+        environment = stacks.load_definition(self._stack["wanted"]).environment
         return hook in environment.said_of(name, "hooks")
 
     async def _is_held(self, hook: str, fresh: Row, row: Row | None) -> bool:
@@ -408,7 +416,7 @@ class Change(Look):
 
     async def _has_gone(self, row: Row) -> bool:
         """Whether somebody has removed a resource by hand: then another takes its place."""
-        if not is_there(row) and not _is_half_changed(row):
+        if not exists(row) and not _is_half_changed(row):
             return False
         try:
             await kind_of(row["kind"], row["name"]).live(self._task(row))
@@ -471,10 +479,10 @@ class Change(Look):
         return False
 
     async def _create(
-        self, kind: Kind, fresh: Row, before: Row | None, asked: Mapping[str, Any]
+        self, kind: ResourceType, fresh: Row, before: Row | None, asked: Mapping[str, Any]
     ) -> None:
         """Another service's thing, its row, and the leave of the one before, in one transaction."""
-        task = Task(self._service, self._stack, fresh, asked)
+        task = ResourceContext(self._service, self._stack, fresh, asked)
         await kind.prepare(task)
         async with self.writing() as db:
             if await rows.count(db, RESOURCES, self._in_tree()) >= ROWS_MAX:
@@ -490,17 +498,19 @@ class Change(Look):
             await stacks.note(db, self._service, self._stack, fresh)
         self._done = True
 
-    async def _adopt(self, kind: Kind, row: Row, fresh: Row) -> None:
+    async def _adopt(self, kind: ResourceType, row: Row, fresh: Row) -> None:
         """Take up what another stack had left."""
         if row["physical_id"] == abandon_adopt.NESTED_STACK and not isinstance(kind, Nested):
             raise Refused("NotFound", abandon_adopt.NO_RESOURCE_ID)
         row = {**row, "kind": fresh["kind"], "type": fresh["type"]}
         own = ("id", "physical_id", "data", "created_us")
         columns = {name: one for name, one in fresh.items() if name not in own}
-        more = await kind.fetch(Task(self._service, self._stack, row, fresh["properties"]))
+        more = await kind.fetch(
+            ResourceContext(self._service, self._stack, row, fresh["properties"])
+        )
         async with self.writing() as db:
             now = {**await self.current(db, row), "kind": row["kind"], "type": row["type"]}
-            task = Task(self._service, self._stack, now, fresh["properties"])
+            task = ResourceContext(self._service, self._stack, now, fresh["properties"])
             task.data |= more
             columns |= {"physical_id": await kind.adopt(task), "data": task.data, "action": ADOPT}
             await rows.update(db, RESOURCES, row["id"], columns)
@@ -508,7 +518,7 @@ class Change(Look):
         self._done = True
 
     async def _update(
-        self, kind: Kind, row: Row, fresh: Row, changes: Mapping[str, str], owed: Row
+        self, kind: ResourceType, row: Row, fresh: Row, changes: Mapping[str, str], owed: Row
     ) -> None:
         """Change it in place, and overwrite it if a restoration has `owed` that; nothing may be all. What a change has failed of is asked again."""
         kept = {"revision", "deletion_policy", "metadata", "needs", "kind", "type"}
@@ -522,10 +532,12 @@ class Change(Look):
             dict[str, Any](),
         )
         if is_due:
-            more = await kind.fetch(Task(self._service, self._stack, row | renamed, properties))
+            more = await kind.fetch(
+                ResourceContext(self._service, self._stack, row | renamed, properties)
+            )
         async with self.writing() as db:
             now = await self.current(db, row)
-            task = Task(self._service, self._stack, now | renamed, properties)
+            task = ResourceContext(self._service, self._stack, now | renamed, properties)
             task.data |= more
             for flag in (NEEDS_UPDATE, REJECTED, RELEASED):
                 task.data.pop(flag, None)
@@ -651,7 +663,7 @@ class Change(Look):
             return False
         return True
 
-    async def _begin_removal(self, kind: Kind, row: Row) -> None:
+    async def _begin_removal(self, kind: ResourceType, row: Row) -> None:
         if row["deletion_policy"] == "Snapshot":
             await self._copy(kind, row)
         async with self.writing() as db:
@@ -666,7 +678,7 @@ class Change(Look):
         row |= columns
         self._done = True
 
-    async def _copy(self, kind: Kind, row: Row) -> None:
+    async def _copy(self, kind: ResourceType, row: Row) -> None:
         """An image or a backup that stays when it has gone. Raises Conflict until that is there, NotFound when the resource is not."""
         if row["action"] == CREATE and row["status"] != COMPLETE:  # nothing was ever in it
             return
@@ -724,7 +736,7 @@ class Change(Look):
             await rollback.undo(db, self._stack["id"])
             await self._conclude(IN_PROGRESS, why, action=ROLLBACK, **back)
 
-    async def _tell_again(self, design: Design, current: Mapping[str, Row]) -> None:
+    async def _tell_again(self, design: ResolvedTemplate, current: Mapping[str, Row]) -> None:
         """What outputs ask for is as it is now that all is there: a server had no outer address yet when it was ready."""
         for name in sorted(design.told & current.keys()):
             row = current[name]
@@ -740,7 +752,7 @@ class Change(Look):
                 reraise_programming_error(error)
         design.know(current[name] for name in design.resources)
 
-    async def _complete(self, design: Design) -> None:
+    async def _complete(self, design: ResolvedTemplate) -> None:
         """All is there: what it exports can be had from now on."""
         action = self._stack["action"]
         try:
@@ -790,13 +802,13 @@ class Change(Look):
         return True
 
 
-class NestedCleanup(Change):
+class NestedCleanup(ConvergePass):
     """Deletion of a completed nested stack's retired resources, as part of its parent's pass.
 
     The root stack's operation decides about cancellation, the timeout and the result.
     """
 
-    def __init__(self, service: Service, stack: Row, parent: Change) -> None:
+    def __init__(self, service: Service, stack: Row, parent: ConvergePass) -> None:
         super().__init__(service, stack)
         self._parent = parent
         self.failure = ""
@@ -877,7 +889,7 @@ def _waits(row: Row | None, revision: int) -> bool:
     )
 
 
-def _is_settled(row: Row, revision: int) -> bool:
+def _is_converged(row: Row, revision: int) -> bool:
     """Whether a resource is what it is to be, so that those who need it may begin."""
     return row["status"] == COMPLETE and row["revision"] == revision and not _waits(row, revision)
 
@@ -890,7 +902,7 @@ def _is_going(row: Row) -> bool:
     return bool(row["action"] == DELETE and row["status"] == IN_PROGRESS)
 
 
-def _is_at_it(row: Row | None, revision: int) -> bool:
+def _is_in_progress(row: Row | None, revision: int) -> bool:
     """Whether something is being done with a resource that must end first. Who only waits can be told at once to wait for something else."""
     if row is None or row["status"] != IN_PROGRESS:
         return False

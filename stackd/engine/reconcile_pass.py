@@ -1,6 +1,6 @@
 """One look at one stack: what all of them do, whatever is being done with the stack.
 
-Everything that a look writes, it writes while the stack still is to be what the look began with; see `Look.writing`.
+Everything that a look writes, it writes while the stack still is to be what the look began with; see `ReconcilePass.writing`.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.db.stacks import FAILED, RESOURCES
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
-from stackd.resources.base import Task
+from stackd.resources.base import ResourceContext
 from stackd.service import Service
 from stackd.template.definition import without_secrets
 
@@ -26,8 +26,10 @@ T = TypeVar("T")
 log = logging.getLogger("ringstack.stacks")
 
 TIMEOUT_MIN = 60
-WAVES_US = 1_000_000  # after which a look begins no further wave: what it has read is old by then
-LEFT = "Who keeps this stack has no role in its project any more: a member who updates or deletes it takes it over."
+TIME_SLICE_US = (
+    1_000_000  # after which a look begins no further wave: what it has read is old by then
+)
+OWNER_HAS_NO_ROLE = "Who keeps this stack has no role in its project any more: a member who updates or deletes it takes it over."
 ASKED = ("revision", "action", "status")
 STATE = sa.select(*stacks.TABLE.c[ASKED]).where(stacks.TABLE.c.id == sa.bindparam("stack_id"))
 
@@ -36,13 +38,13 @@ class Superseded(Exception):
     """Something else is asked of the stack by now, or of a resource: the next look sees what."""
 
 
-class Look:
+class ReconcilePass:
     """The base of all looks; `act` is what each of them does."""
 
     def __init__(self, service: Service, stack: Row) -> None:
         self._service, self._stack = service, stack
         self._done = False
-        self._until_us = service.now_us() + WAVES_US
+        self._until_us = service.now_us() + TIME_SLICE_US
 
     async def at_all(self) -> bool:
         """Whether anything was done."""
@@ -52,7 +54,7 @@ class Look:
             roles = await self._service.roles_of(db, *owner)
         try:
             if not roles:
-                await self._conclude(FAILED, LEFT)
+                await self._conclude(FAILED, OWNER_HAS_NO_ROLE)
                 return self._done
             try:
                 await self.act(held)
@@ -79,7 +81,7 @@ class Look:
     async def writing(self) -> AsyncIterator[Connection]:
         """A transaction, also with other services, in which the stack is to be what it was to be when the look began. Raises Superseded."""
         async with self._service.database.together() as db:
-            now = await rows.first(db, STATE, {"stack_id": self._stack["id"]})
+            now = await rows.fetch_one(db, STATE, {"stack_id": self._stack["id"]})
             if now != {name: self._stack[name] for name in ASKED}:
                 raise Superseded
             yield db
@@ -95,8 +97,8 @@ class Look:
         """Whatever works with templates: it may take seconds, and others are answered meanwhile."""
         return await self._service.offload(work, *given)
 
-    def _task(self, row: Row) -> Task:
-        return Task(self._service, self._stack, row, row["properties"])
+    def _task(self, row: Row) -> ResourceContext:
+        return ResourceContext(self._service, self._stack, row, row["properties"])
 
     def _is_tired(self) -> bool:
         """Whether the next wave is left to the next look."""

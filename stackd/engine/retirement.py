@@ -18,8 +18,8 @@ from stackd import restore
 from stackd.db import stacks
 from stackd.db.stacks import DELETE, PAST, RESOURCES
 from stackd.resources import references
-from stackd.resources.base import UNSUPPORTED, NeedsAdmin, Task
-from stackd.resources.registry import fate, is_broken, kind_of
+from stackd.resources.base import UNSUPPORTED, NeedsAdmin, ResourceContext
+from stackd.resources.registry import is_broken, kind_of, plan_update
 from stackd.resources.rest_resource import ApiKind
 
 # Key in a root stack's `former` definition: the revision that can no longer be rolled back.
@@ -32,7 +32,7 @@ async def retire(db: Connection, resources: Iterable[Row]) -> None:
         await rows.update(db, RESOURCES, row["id"], {"replaced": True})
 
 
-async def health_problem(task: Task) -> str:
+async def health_problem(task: ResourceContext) -> str:
     """Return why the resource of `task` cannot return to service, or "" if it can.
 
     Raises:
@@ -52,7 +52,7 @@ async def health_problem(task: Task) -> str:
 
 
 async def find_reusable(
-    retired: Iterable[Task], requested: Row, restored: Row, *, exact: bool = False
+    retired: Iterable[ResourceContext], requested: Row, restored: Row, *, exact: bool = False
 ) -> Row | None:
     """Return the healthy retired resource that best matches a definition, if there is one.
 
@@ -67,12 +67,12 @@ async def find_reusable(
     if restore.HELD in restored:  # The contents must come from the snapshot.
         return None
     target, properties = requested["kind"], requested["properties"]
-    matches: list[tuple[bool, Task]] = []
+    matches: list[tuple[bool, ResourceContext]] = []
     for task in retired:
         if task.row["action"] == DELETE and not task.data.get(stacks.UNTOUCHED):
             continue
         unchanged = await references.unchanged(task, target, properties)
-        is_same, changes = fate(task.row, target, properties, unchanged, restored)
+        is_same, changes = plan_update(task.row, target, properties, unchanged, restored)
         if is_same and UNSUPPORTED not in changes.values() and not (exact and changes):
             matches.insert(0, (bool(changes), task))
     for _, task in sorted(matches, key=lambda match: match[0]):
@@ -102,11 +102,11 @@ async def stacks_to_clean_up(db: Connection, stack_id: str) -> set[str]:
     statement = sa.select(RESOURCES.c.stack_id).where(
         RESOURCES.c.stack_id.in_(tree), RESOURCES.c.replaced
     )
-    level = {row["stack_id"] for row in await rows.rows(db, statement.distinct())} - {stack_id}
+    level = {row["stack_id"] for row in await rows.fetch_all(db, statement.distinct())} - {stack_id}
     pending: set[str] = set()
     while level:
         pending |= level
-        owners = await rows.rows(db, sa.select(table.owner_id).where(table.id.in_(level)))
+        owners = await rows.fetch_all(db, sa.select(table.owner_id).where(table.id.in_(level)))
         level = {row["owner_id"] for row in owners} - pending - {stack_id}
     return pending
 

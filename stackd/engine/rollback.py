@@ -13,11 +13,13 @@ from stackd.db.stacks import PAST
 from stackd.resources.registry import is_broken
 
 
-async def take_back(db: Connection, stack_id: str, goes: Callable[[Row, list[Row]], bool]) -> None:
+async def restore_replaced(
+    db: Connection, stack_id: str, goes: Callable[[Row, list[Row]], bool]
+) -> None:
     """Each resource that `goes`, asked with those that have had its name, gives way to the one before it; also in stacks within."""
     table, others = stacks.RESOURCES, defaultdict[tuple[str, str], list[Row]](list)
     every = table.select().where(table.c.stack_id.in_(stacks.tree(stack_id)))
-    held = await rows.rows(db, every.order_by(table.c.created_us, table.c.id))
+    held = await rows.fetch_all(db, every.order_by(table.c.created_us, table.c.id))
     for old in held:
         if old["replaced"]:
             others[old["stack_id"], old["name"]].append(old)
@@ -53,7 +55,9 @@ def _before(older: list[Row]) -> Row | None:
 
 async def undo(db: Connection, stack_id: str) -> None:
     """The same for all that the change of a stack has replaced, which is about to be rolled back."""
-    await take_back(db, stack_id, lambda _, older: any(PAST not in row["data"] for row in older))
+    await restore_replaced(
+        db, stack_id, lambda _, older: any(PAST not in row["data"] for row in older)
+    )
     for group in await stacks.groups_with_removals(db, stack_id):
         group["data"]["gone"] = group["data"].pop(stacks.GONE_BEFORE)
         group["data"][stacks.NEEDS_UPDATE] = True

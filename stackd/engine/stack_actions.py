@@ -21,23 +21,23 @@ from stackd.db.stacks import (
     SNAPSHOT,
     SUSPEND,
 )
-from stackd.engine.reconcile_pass import Look, failure
+from stackd.engine.reconcile_pass import ReconcilePass, failure
 from stackd.fault import MALFORMED_VALUE_ERRORS, reraise_programming_error
-from stackd.resources.base import NeedsAdmin, Task
+from stackd.resources.base import NeedsAdmin, ResourceContext
 from stackd.resources.registry import is_broken, is_same_type, kind_of
-from stackd.template.definition import Design
+from stackd.template.definition import ResolvedTemplate
 
 log = logging.getLogger("ringstack.stacks")
 
 
-class Round(Look):
+class StackActionPass(ReconcilePass):
     """Each resource after those that it needs; who is suspended goes before them."""
 
     async def act(self, held: list[Row]) -> None:
         """See after those that have begun, then begin with those whose turn it is, and so on while they are done at once."""
         action, revision = self._stack["action"], self._stack["revision"]
         held = [row for row in held if not row["replaced"]]
-        there = [row for row in held if is_there(row) or row["revision"] == revision]
+        there = [row for row in held if exists(row) or row["revision"] == revision]
         for row in there:
             if row["revision"] == revision and row["status"] == IN_PROGRESS:
                 await self._see_after(row)
@@ -128,15 +128,15 @@ def _first(there: list[Row], *, backwards: bool) -> dict[str, set[str]]:
     return found
 
 
-async def drift(design: Design, task: Task, target: str) -> dict[str, Any]:
+async def drift(design: ResolvedTemplate, task: ResourceContext, target: str) -> dict[str, Any]:
     """A resource's properties as they are by now, if its stack is to converge: who previews and who does it ask here. Raises NotFound when it has gone."""
     row = task.row
-    is_asked = design.converges and is_there(row) and not is_broken(row)
+    is_asked = design.converges and exists(row) and not is_broken(row)
     is_asked = is_asked and is_same_type(row["kind"], target)
     return await kind_of(target, row["name"]).live(task) if is_asked else {}
 
 
-def is_there(row: Row) -> bool:
+def exists(row: Row) -> bool:
     """Whether it can be asked anything: it has been made or found, and no change of it has failed or goes on. Pure."""
     is_whole = row["status"] == COMPLETE or (row["status"] == FAILED and row["action"] in ROUNDS)
     return is_whole and row["physical_id"] is not None and row["action"] != INIT

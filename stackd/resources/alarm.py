@@ -7,7 +7,7 @@ from typing import Any, ClassVar
 
 from stackd.db.stacks import RESUME, SUSPEND
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, Kind, Property, Task, not_built
+from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType, not_built
 from stackd.resources.rest_resource import ApiKind, told
 
 COMPARISONS = ("le", "ge", "eq", "lt", "gt", "ne")
@@ -49,39 +49,39 @@ class Alarm(ApiKind):
         """The rule for these properties."""
         return {name: given[name] for name in self.rule if given.get(name) is not None}
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """All of the alarm."""
         found = {name: properties[name] for name in COMMON if properties.get(name) is not None}
         rule = self.ruled(properties)
         return {**found, "name": task.own_name(), "type": self.kind, f"{self.kind}_rule": rule}
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Post it."""
         made = await self.ask(task, "POST", self.path, await self.body(task, task.properties))
         return str(made["alarm_id"])
 
-    async def seen(self, task: Task) -> dict[str, Any]:
+    async def seen(self, task: ResourceContext) -> dict[str, Any]:
         """As its service shows it. Raises NotFound."""
         found: dict[str, Any] = await self.ask(task, "GET", f"{self.path}/{task.id}")
         return found
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """What its template has set."""
         seen = await self.seen(task)
         now = {**seen[f"{self.kind}_rule"], **seen}
         given = task.properties
         return {name: now[name] for name in self.properties if given.get(name) is not None}
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Put it anew, in the state in which it is."""
         del changed
         await self._put(task, await self.body(task, task.properties))
 
-    async def _put(self, task: Task, body: Mapping[str, Any]) -> None:
+    async def _put(self, task: ResourceContext, body: Mapping[str, Any]) -> None:
         state = (await self.seen(task))["state"]
         await self.ask(task, "PUT", f"{self.path}/{task.id}", {**body, "state": state})
 
-    async def act(self, task: Task, action: str) -> None:
+    async def act(self, task: ResourceContext, action: str) -> None:
         """A suspended stack has alarms that rest."""
         await super().act(task, action)
         if action in {SUSPEND, RESUME}:
@@ -110,7 +110,7 @@ class Composite(Alarm):
         rule = given["composite_rule"]
         return {str(rule["operator"]): rule["rules"]}
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """The rule in the template's form."""
         seen = await self.seen(task)
         operator, rules = next(iter(seen["composite_rule"].items()))
@@ -162,7 +162,7 @@ class ResourcesAlarm(Alarm):
     properties: ClassVar = {**rule, **COMMON}
 
 
-KINDS: dict[str, Kind] = {
+KINDS: dict[str, ResourceType] = {
     "OS::Aodh::CompositeAlarm": Composite(),
     "OS::Aodh::EventAlarm": EventAlarm(),
     "OS::Aodh::GnocchiAggregationByMetricsAlarm": MetricsAlarm(),

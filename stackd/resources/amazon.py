@@ -14,7 +14,7 @@ from core.sql import rows
 from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, Kind, Property, Task
+from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType
 from stackd.template.functions import UNKNOWN, has_unknown
 from stackd.template.hot import nearest
 
@@ -52,10 +52,10 @@ def parts(one: Any, known: Iterable[str], place: str) -> Mapping[str, Any]:
     return one
 
 
-async def made(task: Task, physical_id: str, kind: str) -> Row:
+async def made(task: ResourceContext, physical_id: str, kind: str) -> Row:
     """The resource of a stack of this project that something stands for. Raises NotFound."""
     async with task.service.database.read() as db:
-        for row in await rows.among(
+        for row in await rows.filter_in(
             db, stacks.RESOURCES, "physical_id", [physical_id], "created_us"
         ):
             home = await rows.by_id(db, stacks.TABLE, row["stack_id"])
@@ -65,10 +65,10 @@ async def made(task: Task, physical_id: str, kind: str) -> Row:
     raise NotFound("NotFound", f"there is no {kind} {physical_id[:80]}")
 
 
-class Translated(Kind):
+class Translated(ResourceType):
     """One of our own types (`native`) with Amazon's properties."""
 
-    native: ClassVar[Kind]
+    native: ClassVar[ResourceType]
 
     def translated(self, given: Mapping[str, Any]) -> dict[str, Any]:
         """The native type's properties for these. Pure. Raises TemplateFault."""
@@ -88,61 +88,61 @@ class Translated(Kind):
         """See `Kind`."""
         return self.native.can_be_copied(properties)
 
-    def inside(self, task: Task) -> Task:
+    def inside(self, task: ResourceContext) -> ResourceContext:
         """The native type's view of a resource; what it keeps is kept."""
-        found = Task(task.service, task.stack, task.row, self._native(task.properties))
+        found = ResourceContext(task.service, task.stack, task.row, self._native(task.properties))
         found.data = task.data
         return found
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """See `Kind`."""
         return await self.native.create(self.inside(task))
 
-    async def adopt(self, task: Task) -> str:
+    async def adopt(self, task: ResourceContext) -> str:
         """See `Kind`."""
         return await self.native.adopt(self.inside(task))
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """Whether it is there: the native type's properties have other names."""
         await self.native.live(self.inside(task))
         return {}
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """See `Kind`."""
         return await self.native.is_ready(self.inside(task))
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """See `Kind`."""
         del changed
         after = self.inside(task)
         how = self.native.change(self._native(task.row["properties"]), after.properties)
         await self.native.update(after, {name: after.properties.get(name) for name in how})
 
-    async def gives_room(self, task: Task) -> bool:
+    async def gives_room(self, task: ResourceContext) -> bool:
         """See `Kind`."""
         return await self.native.gives_room(self.inside(task))
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """See `Kind`."""
         await self.native.remove(self.inside(task))
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """See `Kind`."""
         return await self.native.is_gone(self.inside(task))
 
-    async def act(self, task: Task, action: str) -> None:
+    async def act(self, task: ResourceContext, action: str) -> None:
         """See `Kind`."""
         await self.native.act(self.inside(task), action)
 
-    async def has_acted(self, task: Task, action: str) -> bool:
+    async def has_acted(self, task: ResourceContext, action: str) -> bool:
         """See `Kind`."""
         return await self.native.has_acted(self.inside(task), action)
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Amazon's attributes, of what the native type tells."""
         return self.told(task, await self.native.tell(self.inside(task)))
 
-    def told(self, task: Task, seen: Mapping[str, Any]) -> dict[str, Any]:
+    def told(self, task: ResourceContext, seen: Mapping[str, Any]) -> dict[str, Any]:
         """The attributes by Amazon's names. Pure."""
         del task, seen
         return {}

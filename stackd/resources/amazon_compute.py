@@ -13,10 +13,18 @@ from stackd.fault import TemplateFault
 from stackd.resources import instance_updates, volume
 from stackd.resources.amazon import TAGS, Translated, made, named, parts, tags_of
 from stackd.resources.amazon_network import SUBNET, default_network, network_of, outer_network
-from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED, Kind, Property, Task, not_built
+from stackd.resources.base import (
+    IN_PLACE,
+    REPLACE,
+    UNSUPPORTED,
+    Property,
+    ResourceContext,
+    ResourceType,
+    not_built,
+)
 from stackd.resources.network import BASE as NETWORKS
 from stackd.resources.network import group
-from stackd.resources.server import BASE, KeyPair, Place, Server, launch
+from stackd.resources.server import BASE, KeyPair, NetworkSpec, Server, launch
 from stackd.template import user_data as guest_text
 from stackd.template.functions import has_unknown
 
@@ -48,7 +56,7 @@ def fitting(flavors: Sequence[Mapping[str, Any]], wanted: str) -> str:
     )
 
 
-class Instance(Kind):
+class Instance(ResourceType):
     """AWS::EC2::Instance. What it needs of networks goes with it."""
 
     properties: ClassVar = {
@@ -112,18 +120,18 @@ class Instance(Kind):
                 changes[name] = UNSUPPORTED
         return changes
 
-    async def adopt(self, task: Task) -> str:
+    async def adopt(self, task: ResourceContext) -> str:
         """Adopt an existing server. Heat's data does not list ports or addresses."""
         await self.live(task)
         task.data |= {name: task.data.get(name, []) for name in ("ports", "addresses")}
         return task.id
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """Verify that the server exists. Raises NotFound."""
         await self._server.seen(task)
         return {}
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """With its ports, and an outer address where it is to have one."""
         given = task.properties
         flavors = (await task.ask("GET", f"{BASE}/flavors/detail"))["flavors"]
@@ -154,7 +162,7 @@ class Instance(Kind):
             request["os:scheduler_hints"] = {one["Key"]: one["Value"] for one in hints}
         return await launch(task, request)
 
-    async def _interface(self, task: Task, one: Mapping[str, Any]) -> dict[str, Any]:
+    async def _interface(self, task: ResourceContext, one: Mapping[str, Any]) -> dict[str, Any]:
         """A port that there is, or one that lives as long as the instance."""
         if one.get("NetworkInterfaceId"):
             return {"port": one["NetworkInterfaceId"]}
@@ -178,11 +186,11 @@ class Instance(Kind):
             task.data["addresses"].append(found["floatingip"]["id"])
         return {"port": made_}
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """Return True once the server is running with the requested interfaces and volumes."""
         return await self._server.is_ready(task) and await instance_updates.sync_volumes(task)
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Start the in-place update. `is_ready` attaches and detaches interfaces and volumes."""
         path, properties = f"{BASE}/servers/{task.id}", task.properties
         if task.row["status"] != FAILED:  # A failed update is resumed from its plan.
@@ -212,7 +220,7 @@ class Instance(Kind):
             if flavor_id != (await self._server.seen(task))["flavor"]["id"]:
                 await task.ask("POST", f"{path}/action", {"resize": {"flavorRef": flavor_id}})
 
-    async def _plan_interfaces(self, task: Task) -> None:
+    async def _plan_interfaces(self, task: ResourceContext) -> None:
         """Store the requested ports in `task.data`, reusing the attached ports that match."""
         requested = _interfaces(task.properties) or await _default_interfaces(task)
         previous = _interfaces(task.row["properties"])
@@ -223,7 +231,7 @@ class Instance(Kind):
         reusable = [nic for nic in attached if nic["port_id"] in owned]
         ports = []
         for interface in requested:
-            place = Place(
+            place = NetworkSpec(
                 interface.get("NetworkInterfaceId") or "",
                 subnet=interface.get("SubnetId") or "",
                 address=interface.get("PrivateIpAddress") or "",
@@ -241,7 +249,7 @@ class Instance(Kind):
         unmanaged = [nic["port_id"] for nic in attached if nic["port_id"] not in managed]
         task.data["interfaces"] = ports + unmanaged
 
-    async def gives_room(self, task: Task) -> bool:
+    async def gives_room(self, task: ResourceContext) -> bool:
         """Interfaces of its template are in one instance at a time, and so is an address that it names."""
         given = task.properties
         several = _interfaces(given)
@@ -258,7 +266,7 @@ class Instance(Kind):
         await self._let_go(task, [one for one in task.data["ports"] if one in named_])
         return True
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """The server first."""
         try:
             await task.ask("DELETE", f"{BASE}/servers/{task.id}")
@@ -266,7 +274,7 @@ class Instance(Kind):
             if not task.data["ports"]:
                 raise
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """With its addresses and ports."""
         if not await self._server.is_gone(task):
             return False
@@ -276,12 +284,12 @@ class Instance(Kind):
         await self._let_go(task, task.data["ports"])
         return True
 
-    async def _let_go(self, task: Task, ports: Sequence[str]) -> None:
+    async def _let_go(self, task: ResourceContext, ports: Sequence[str]) -> None:
         for one in ports:
             with contextlib.suppress(NotFound):
                 await task.ask("DELETE", f"{NETWORKS}/ports/{one}")
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Its first address inside, and the first outside; without one, where it can be reached is the first inside."""
         seen = (await task.ask("GET", f"{BASE}/servers/{task.id}"))["server"]
         every = [one for some in seen["addresses"].values() for one in some]
@@ -321,7 +329,7 @@ def _interfaces(given: Mapping[str, Any]) -> list[Mapping[str, Any]]:
     return [{**own, "GroupSet": given["SecurityGroupIds"] or given["SecurityGroups"]}]
 
 
-async def _default_interfaces(task: Task) -> list[Mapping[str, Any]]:
+async def _default_interfaces(task: ResourceContext) -> list[Mapping[str, Any]]:
     """Return the interface of an instance whose template names no subnet."""
     network_id = await default_network(task)
     if network_id is None:
@@ -388,7 +396,7 @@ class Volume(Translated):
         name = named(given).get("name")
         return found | ({"name": name} if name else {})
 
-    def told(self, task: Task, seen: Mapping[str, Any]) -> dict[str, Any]:
+    def told(self, task: ResourceContext, seen: Mapping[str, Any]) -> dict[str, Any]:
         """See `Translated`."""
         del seen
         return {"VolumeId": task.id}
@@ -425,13 +433,13 @@ class Key(Translated):
         """See `Translated`."""
         return {"name": given["KeyName"], "public_key": given["PublicKeyMaterial"]}
 
-    def told(self, task: Task, seen: Mapping[str, Any]) -> dict[str, Any]:
+    def told(self, task: ResourceContext, seen: Mapping[str, Any]) -> dict[str, Any]:
         """See `Translated`."""
         del seen
         return {"KeyPairId": task.id}
 
 
-KINDS: dict[str, Kind] = {
+KINDS: dict[str, ResourceType] = {
     "AWS::EC2::Instance": Instance(),
     "AWS::EC2::Volume": Volume(),
     "AWS::EC2::VolumeAttachment": VolumeAttachment(),

@@ -24,9 +24,9 @@ from stackd.resources.base import (
     IN_PLACE,
     REPLACE,
     UNSUPPORTED,
-    Kind,
     Property,
-    Task,
+    ResourceContext,
+    ResourceType,
     replacing,
     texts,
 )
@@ -37,7 +37,7 @@ SUBNET = "AWS::EC2::Subnet"
 NETWORK_TYPES = (VPC, "OS::Neutron::Net", "OS::Neutron::ProviderNet")
 
 
-class Vpc(Kind):
+class Vpc(ResourceType):
     """AWS::EC2::VPC."""
 
     properties: ClassVar = {
@@ -53,7 +53,7 @@ class Vpc(Kind):
         "DefaultSecurityGroup": "the project's own, which admits its members",
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """A network, and the router that its subnets will share."""
         about = {"name": task.own_name(), **named(task.properties)}
         tags, found = about.pop("tags"), {}
@@ -65,19 +65,19 @@ class Vpc(Kind):
         task.data["router"] = found["router"]
         return found["network"]
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Its tags."""
         if "Tags" in changed:
             tags = {"tags": named(task.properties)["tags"]}
             await task.ask("PUT", f"{BASE}/networks/{task.id}/tags", tags)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Both, when nothing is in them."""
         with contextlib.suppress(NotFound):
             await task.ask("DELETE", f"{BASE}/routers/{task.data['router']}")
         await task.ask("DELETE", f"{BASE}/networks/{task.id}")
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Its range, and the group that servers have unless they name others."""
         found = await task.ask("GET", f"{BASE}/security-groups?name=default")
         default = [one["id"] for one in found["security_groups"]]
@@ -88,12 +88,12 @@ class Vpc(Kind):
         }
 
 
-async def router_of(task: Task, vpc: str) -> str:
+async def router_of(task: ResourceContext, vpc: str) -> str:
     """The router of a VPC. Raises NotFound."""
     return str((await made(task, vpc, VPC))["data"]["router"])
 
 
-class Subnet(Kind):
+class Subnet(ResourceType):
     """AWS::EC2::Subnet."""
 
     properties: ClassVar = {
@@ -105,7 +105,7 @@ class Subnet(Kind):
     }
     attributes: ClassVar = {"SubnetId": "", "VpcId": "", "CidrBlock": "", "AvailabilityZone": ""}
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """In the VPC's network, with a leg of its router."""
         given = task.properties
         about = {"name": task.own_name(), **named(given)}
@@ -120,20 +120,20 @@ class Subnet(Kind):
         task.data["router"] = router
         return subnet
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Its tags."""
         if "Tags" in changed:
             tags = {"tags": named(task.properties)["tags"]}
             await task.ask("PUT", f"{BASE}/subnets/{task.id}/tags", tags)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """With its leg."""
         path = f"{BASE}/routers/{task.data['router']}/remove_router_interface"
         with contextlib.suppress(NotFound):
             await task.ask("PUT", path, {"subnet_id": task.id})
         await task.ask("DELETE", f"{BASE}/subnets/{task.id}")
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """As it was asked for."""
         given = task.properties
         told = {name: given[name] for name in ("VpcId", "CidrBlock")}
@@ -144,22 +144,22 @@ class Subnet(Kind):
         }
 
 
-class InternetGateway(Kind):
+class InternetGateway(ResourceType):
     """AWS::EC2::InternetGateway: a name for the way to the outer network."""
 
     properties: ClassVar = {"Tags": TAGS}
     attributes: ClassVar = {"InternetGatewayId": ""}
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Its own id."""
         return str(task.row["id"])
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Its own id."""
         return {"InternetGatewayId": task.id}
 
 
-class VpcGatewayAttachment(Kind):
+class VpcGatewayAttachment(ResourceType):
     """AWS::EC2::VPCGatewayAttachment: the VPC's router gets a gateway to the outer network."""
 
     properties: ClassVar = {
@@ -167,7 +167,7 @@ class VpcGatewayAttachment(Kind):
         "InternetGatewayId": Property(required=True, change=IN_PLACE),
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Give it one."""
         given = task.properties
         await made(task, given["InternetGatewayId"], GATEWAY)
@@ -177,18 +177,18 @@ class VpcGatewayAttachment(Kind):
         task.data["router"] = router
         return str(task.row["id"])
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Verify the new gateway. All gateways lead to the same external network."""
         del changed
         await made(task, task.properties["InternetGatewayId"], GATEWAY)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Take it away, when no floating address needs it."""
         body: dict[str, Any] = {"router": {"external_gateway_info": {}}}
         await task.ask("PUT", f"{BASE}/routers/{task.data['router']}", body)
 
 
-async def outer_network(task: Task) -> str:
+async def outer_network(task: ResourceContext) -> str:
     """The network that leads out. Raises Refused."""
     found = (await task.ask("GET", f"{BASE}/networks?router:external=true"))["networks"]
     if not found:
@@ -196,7 +196,7 @@ async def outer_network(task: Task) -> str:
     return str(found[0]["id"])
 
 
-async def default_network(task: Task) -> str | None:
+async def default_network(task: ResourceContext) -> str | None:
     """What stands for Amazon's default VPC: the one network for the project's servers that no stack has made, if any. Raises Refused if there are several."""
     found: dict[str, Row] = {}
     for whose in (f"project_id={task.stack['project_id']}", "shared=true"):
@@ -208,7 +208,7 @@ async def default_network(task: Task) -> str | None:
         held.stack_id.in_(mine), held.kind.in_(NETWORK_TYPES)
     )
     async with task.service.database.read() as db:
-        of_stacks = {row["physical_id"] for row in await rows.rows(db, statement)}
+        of_stacks = {row["physical_id"] for row in await rows.fetch_all(db, statement)}
     others = [name for name, one in found.items() if one["subnets"] and name not in of_stacks]
     if len(others) > 1:
         names = ", ".join(sorted(found[one]["name"] or one for one in others))
@@ -217,23 +217,23 @@ async def default_network(task: Task) -> str | None:
     return others[0] if others else None
 
 
-class RouteTable(Kind):
+class RouteTable(ResourceType):
     """AWS::EC2::RouteTable: a name for routes of the VPC's router."""
 
     properties: ClassVar = {"VpcId": Property(required=True, change=REPLACE), "Tags": TAGS}
     attributes: ClassVar = {"RouteTableId": ""}
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Its own id."""
         task.data["router"] = await router_of(task, task.properties["VpcId"])
         return str(task.row["id"])
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Its own id."""
         return {"RouteTableId": task.id}
 
 
-class SubnetRouteTableAssociation(Kind):
+class SubnetRouteTableAssociation(ResourceType):
     """AWS::EC2::SubnetRouteTableAssociation: both are of one VPC, whose router has them already."""
 
     properties: ClassVar = {
@@ -241,7 +241,7 @@ class SubnetRouteTableAssociation(Kind):
         "RouteTableId": Property(required=True, change=IN_PLACE),
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """See that they belong together."""
         given = task.properties
         subnet = await made(task, given["SubnetId"], SUBNET)
@@ -250,13 +250,13 @@ class SubnetRouteTableAssociation(Kind):
             raise Refused("OtherVpc", "the route table and the subnet are of different VPCs")
         return str(task.row["id"])
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """The same."""
         del changed
         await self.create(task)
 
 
-class Route(Kind):
+class Route(ResourceType):
     """AWS::EC2::Route."""
 
     properties: ClassVar = {
@@ -275,7 +275,7 @@ class Route(Kind):
             raise TemplateFault(f"it needs one of {', '.join(ways)}", place)
         return found
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """The way out is the gateway's own; others are routes of the router."""
         given = task.properties
         router = (await made(task, given["RouteTableId"], TABLE))["data"]["router"]
@@ -293,14 +293,14 @@ class Route(Kind):
         task.data |= {"router": router, "route": route}
         return str(task.row["id"])
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Point the route at its new target."""
         del changed
         await self.remove(task)
         task.data.pop("route", None)
         await self.create(task)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Take it away."""
         if "route" in task.data:
             body = {"router": {"routes": [task.data["route"]]}}
@@ -308,7 +308,7 @@ class Route(Kind):
             await task.ask("PUT", path, body)
 
 
-async def port_of(task: Task, server: str | None, port: str | None) -> Row:
+async def port_of(task: ResourceContext, server: str | None, port: str | None) -> Row:
     """A port by its id, or the first one of a server. Raises NotFound."""
     if port:
         found: Row = (await task.ask("GET", f"{BASE}/ports/{quote(port, safe='')}"))["port"]
@@ -382,7 +382,7 @@ class SecurityGroup(Translated):
         found = {"description": given["GroupDescription"], "rules": rules}
         return found | ({"name": called} if called else {})
 
-    def told(self, task: Task, seen: Mapping[str, Any]) -> dict[str, Any]:
+    def told(self, task: ResourceContext, seen: Mapping[str, Any]) -> dict[str, Any]:
         """See `Translated`."""
         del seen
         return {"GroupId": task.id, "Id": task.id, "VpcId": task.properties["VpcId"] or ""}
@@ -419,7 +419,7 @@ class SecurityGroupEgress(SecurityGroupIngress):
     }
 
 
-async def network_of(task: Task, subnet: str) -> str:
+async def network_of(task: ResourceContext, subnet: str) -> str:
     """The network of a subnet by its id. Raises NotFound."""
     found = await task.ask("GET", f"{BASE}/subnets/{quote(subnet, safe='')}")
     return str(found["subnet"]["network_id"])
@@ -450,20 +450,20 @@ class NetworkInterface(Translated):
             found["value_specs"] = {"description": given["Description"]}
         return found
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """In the subnet's network."""
         inside = self.inside(task)
         network = await network_of(task, task.properties["SubnetId"])
         inside.properties = {**inside.properties, "network": network}
         return await self.native.create(inside)
 
-    def told(self, task: Task, seen: Mapping[str, Any]) -> dict[str, Any]:
+    def told(self, task: ResourceContext, seen: Mapping[str, Any]) -> dict[str, Any]:
         """See `Translated`."""
         address = seen["fixed_ips"][0]["ip_address"]
         return {"Id": task.id, "PrimaryPrivateIpAddress": address, "PrivateIpAddress": address}
 
 
-class Eip(Kind):
+class Eip(ResourceType):
     """AWS::EC2::EIP: its reference is the address."""
 
     properties: ClassVar = {
@@ -473,7 +473,7 @@ class Eip(Kind):
     }
     attributes: ClassVar = {"AllocationId": "", "PublicIp": ""}
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """An address of the outer network, which may lead to an instance at once."""
         body = {"floating_network_id": await outer_network(task)}
         if server := task.properties["InstanceId"]:
@@ -481,7 +481,7 @@ class Eip(Kind):
         asked = {"floatingip": body}
         return str((await task.ask("POST", f"{BASE}/floatingips", asked))["floatingip"]["id"])
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Where it leads, and its tags."""
         if "InstanceId" in changed:
             server = changed["InstanceId"]
@@ -492,11 +492,11 @@ class Eip(Kind):
             tags = {"tags": named(task.properties)["tags"]}
             await task.ask("PUT", f"{BASE}/floatingips/{task.id}/tags", tags)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Give it back."""
         await task.ask("DELETE", f"{BASE}/floatingips/{task.id}")
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Id and address."""
         seen = await task.ask("GET", f"{BASE}/floatingips/{task.id}")
         return {"AllocationId": task.id, "PublicIp": seen["floatingip"]["floating_ip_address"]}
@@ -506,7 +506,7 @@ class Eip(Kind):
         return row["attributes"].get("PublicIp")
 
 
-class EipAssociation(Kind):
+class EipAssociation(ResourceType):
     """AWS::EC2::EIPAssociation."""
 
     is_association = True
@@ -517,7 +517,7 @@ class EipAssociation(Kind):
         "NetworkInterfaceId": Property(change=IN_PLACE),
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Point the address at the instance."""
         given = task.properties
         address = given["AllocationId"] or await self._found(task)
@@ -527,7 +527,7 @@ class EipAssociation(Kind):
         task.data |= {"address": address, "port": port["id"]}
         return str(task.row["id"])
 
-    async def _found(self, task: Task) -> str:
+    async def _found(self, task: ResourceContext) -> str:
         wanted = task.properties["EIP"]
         path = f"{BASE}/floatingips?floating_ip_address={quote(str(wanted), safe='')}"
         found = (await task.ask("GET", path))["floatingips"] if wanted else []
@@ -535,21 +535,21 @@ class EipAssociation(Kind):
             raise NotFound("NotFound", f"there is no address {str(wanted)[:80]}")
         return str(found[0]["id"])
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Associate the requested address and port, and disassociate a previous address."""
         if changed.keys() & {"AllocationId", "EIP"}:
             with contextlib.suppress(NotFound):  # The previous address was already released.
                 await self.remove(task)
         await self.create(task)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Point it nowhere, if it still leads there."""
         path = f"{BASE}/floatingips/{task.data['address']}"
         if (await task.ask("GET", path))["floatingip"]["port_id"] == task.data["port"]:
             await task.ask("PUT", path, {"floatingip": {"port_id": None}})
 
 
-KINDS: dict[str, Kind] = {
+KINDS: dict[str, ResourceType] = {
     VPC: Vpc(),
     SUBNET: Subnet(),
     GATEWAY: InternetGateway(),

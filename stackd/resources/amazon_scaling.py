@@ -8,7 +8,15 @@ from typing import Any, ClassVar
 from stackd.db import stacks
 from stackd.resources.amazon import TAGS, made, parts
 from stackd.resources.amazon_compute import Instance
-from stackd.resources.base import IN_PLACE, REPLACE, Kind, Property, Task, not_built, replacing
+from stackd.resources.base import (
+    IN_PLACE,
+    REPLACE,
+    Property,
+    ResourceContext,
+    ResourceType,
+    not_built,
+    replacing,
+)
 from stackd.resources.nested import ROLLING
 from stackd.resources.scaling import (
     AMAZON_GROUP,
@@ -35,7 +43,7 @@ OF_LAUNCH = (
 )
 
 
-class LaunchConfiguration(Kind):
+class LaunchConfiguration(ResourceType):
     """AWS::AutoScaling::LaunchConfiguration."""
 
     properties: ClassVar = {
@@ -45,7 +53,7 @@ class LaunchConfiguration(Kind):
         **not_built("InstanceId", "KernelId", "RamDiskId"),
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Its own id: what it says is looked up when an instance begins."""
         return str(task.row["id"])
 
@@ -65,7 +73,7 @@ class Member(Instance):
 
     def checked(self, given: Mapping[str, Any], place: str) -> dict[str, Any]:
         """As the group gives them."""
-        return Kind.checked(self, given, place)
+        return ResourceType.checked(self, given, place)
 
     def change(self, before: Mapping[str, Any], after: Mapping[str, Any]) -> dict[str, str]:
         """Return the update behaviours.
@@ -73,7 +81,7 @@ class Member(Instance):
         As in CloudFormation and Heat, a new launch configuration or subnet list replaces running
         instances only if the group has a rolling update policy.
         """
-        changes = Kind.change(self, before, after)
+        changes = ResourceType.change(self, before, after)
         if after.get("RollingUpdate"):
             changes |= dict.fromkeys(changes.keys() & LAUNCH_ONLY, REPLACE)
         return changes
@@ -82,7 +90,7 @@ class Member(Instance):
         """Return the launch properties, unless the group has a rolling update policy."""
         return () if after.get("RollingUpdate") else LAUNCH_ONLY
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """As its launch configuration says."""
         given = task.properties
         configuration = await made(task, given["LaunchConfigurationName"], LAUNCH)
@@ -104,7 +112,7 @@ class Member(Instance):
         task.properties = Instance().checked(whole, "Properties")
         return await super().create(task)
 
-    async def gives_room(self, task: Task) -> bool:
+    async def gives_room(self, task: ResourceContext) -> bool:
         """It holds nothing that its template names."""
         del task
         return True
@@ -115,7 +123,7 @@ class Instances(AutoScalingGroup):
 
     attributes: ClassVar = {"InstanceList": "their addresses, with commas between"}
 
-    async def fetch(self, task: Task) -> dict[str, Any]:
+    async def fetch(self, task: ResourceContext) -> dict[str, Any]:
         """Return the definition of new members, for `task.data`. Raises NotFound."""
         definition = task.properties["resource"]
         properties = definition["properties"]
@@ -134,12 +142,12 @@ class Instances(AutoScalingGroup):
         }
         return {MEMBER_DEFINITION: member}
 
-    async def prepare(self, task: Task) -> None:
+    async def prepare(self, task: ResourceContext) -> None:
         """Resolve the member definition, then validate the nested stack."""
         task.data |= await self.fetch(task)
         await super().prepare(task)
 
-    async def plan(self, task: Task) -> None:
+    async def plan(self, task: ResourceContext) -> None:
         """Resolve the member definition, and pin the members that the update must not change."""
         task.data |= await self.fetch(task)
         task.data[PINNED] = {}
@@ -153,16 +161,16 @@ class Instances(AutoScalingGroup):
             }
         await super().plan(task)
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """With their addresses."""
         found = await super().tell(task)
         addresses = [one.get("PublicIp", "") for one in found[MEMBERS].values()]
         return {**found, "InstanceList": ",".join(addresses)}
 
 
-def _mapped_member_type(task: Task) -> str | None:
+def _mapped_member_type(task: ResourceContext) -> str | None:
     """Return the member type if the resource registry overrides it, otherwise None."""
-    environment = stacks.wanted_of(task.stack["wanted"]).environment
+    environment = stacks.load_definition(task.stack["wanted"]).environment
     nested = Environment(resource_registry=environment.within(task.row["name"], task.row["kind"]))
     for name in (SCALED_RESOURCE, INSTANCE):
         if nested.type_of("0", name) not in {name, INSTANCE}:
@@ -262,12 +270,12 @@ class Policy(ScalingPolicy):
         }
         return super().checked(native, place)
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Where it hears."""
         return {"AlarmUrl": self.url(task)}
 
 
-KINDS: dict[str, Kind] = {
+KINDS: dict[str, ResourceType] = {
     AMAZON_GROUP: Group(),
     LAUNCH: LaunchConfiguration(),
     MEMBER: Member(),

@@ -9,9 +9,9 @@ import msgspec
 from stackd import sources
 from stackd.db import stacks
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, Kind, Property, Task
+from stackd.resources.base import IN_PLACE, Property, ResourceContext, ResourceType
 from stackd.resources.nested import Nested
-from stackd.template.definition import FAILURES, Wanted
+from stackd.template.definition import FAILURES, StackDefinition
 from stackd.template.hot import loaded
 
 
@@ -24,33 +24,33 @@ class AmazonStack(Nested):
         "TimeoutInMinutes": Property("integer", change=IN_PLACE),
     }
 
-    async def fetch(self, task: Task) -> dict[str, Any]:
+    async def fetch(self, task: ResourceContext) -> dict[str, Any]:
         """The template's text."""
         url = str(task.properties["TemplateURL"])
-        text = stacks.wanted_of(task.stack["wanted"]).files.get(url)
+        text = stacks.load_definition(task.stack["wanted"]).files.get(url)
         if text is None:
             text = await sources.text_at(task.service, task.stack, url)
         return {"template": text}
 
-    async def prepare(self, task: Task) -> None:
+    async def prepare(self, task: ResourceContext) -> None:
         """The same."""
         task.data |= await self.fetch(task)
 
-    def timeout_min(self, task: Task) -> int | None:
+    def timeout_min(self, task: ResourceContext) -> int | None:
         """As long as it says itself."""
         return task.properties["TimeoutInMinutes"] or super().timeout_min(task)
 
-    def wanted(self, task: Task) -> Wanted:
+    def wanted(self, task: ResourceContext) -> StackDefinition:
         """What was fetched; its stack keeps it from now on."""
         if "template" not in task.data:
             raise TemplateFault("its template is read when it is made")
         template = loaded(task.data.pop("template"))
         found = self._inside(task, template, task.properties["Parameters"])
-        if task.properties["TemplateURL"] in stacks.wanted_of(task.stack["wanted"]).files:
+        if task.properties["TemplateURL"] in stacks.load_definition(task.stack["wanted"]).files:
             return found
         return msgspec.structs.replace(found, admins=())  # any member may write that object
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """By Amazon's names."""
         found = await super().tell(task)
         told = {f"Outputs.{name}": one for name, one in found["outputs"].items()}
@@ -58,4 +58,4 @@ class AmazonStack(Nested):
         return told | ({FAILURES: failures} if failures else {})
 
 
-KINDS: dict[str, Kind] = {"AWS::CloudFormation::Stack": AmazonStack()}
+KINDS: dict[str, ResourceType] = {"AWS::CloudFormation::Stack": AmazonStack()}

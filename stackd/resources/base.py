@@ -88,12 +88,12 @@ def not_built(*names: str) -> dict[str, Property]:
 ID = re.compile(r"default|[0-9a-f]{32}|[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
 
-def own_name(stack_name: str, row: Row) -> str:
+def physical_resource_name(stack_name: str, row: Row) -> str:
     """What a resource is called whose user has not said it; so are all stacks within others. Pure."""
     return f"{stack_name}-{row['name']}-{row['id'][:12].replace('-', '')}"[:255]
 
 
-class Task:
+class ResourceContext:
     """One resource of a stack, as its type sees it. `properties` have no functions any more."""
 
     def __init__(
@@ -112,7 +112,7 @@ class Task:
 
     def own_name(self) -> str:
         """A name for what its user gave none."""
-        return own_name(self.stack["name"], self.row)
+        return physical_resource_name(self.stack["name"], self.row)
 
     async def ask(
         self,
@@ -203,7 +203,7 @@ def message_in(answer: Any) -> str:
     return str(answer or "no reason was given")
 
 
-class Kind:
+class ResourceType:
     """The base of all types: something that needs nobody."""
 
     properties: ClassVar[Mapping[str, Property]] = {}
@@ -270,55 +270,55 @@ class Kind:
         del properties
         return False
 
-    async def prepare(self, task: Task) -> None:
+    async def prepare(self, task: ResourceContext) -> None:
         """What takes time before it is made, outside any transaction: into `task.data`."""
 
-    async def fetch(self, task: Task) -> dict[str, Any]:
+    async def fetch(self, task: ResourceContext) -> dict[str, Any]:
         """The same for a change, and where it is taken up: more for `task.data`."""
         del task
         return {}
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Begin to make it; its physical id."""
         return task.own_name()
 
-    async def adopt(self, task: Task) -> str:
+    async def adopt(self, task: ResourceContext) -> str:
         """Take up what another stack had left, with the type's own data; its physical id. Raises NotFound."""
         return task.id
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """Whether it is there. Raises Refused when it will never be."""
         del task
         return True
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """Properties as they are by now, where that can be told. Raises NotFound when it has gone."""
         del task
         return {}
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Begin to change it in place."""
 
-    async def gives_room(self, task: Task) -> bool:
+    async def gives_room(self, task: ResourceContext) -> bool:
         """Whether it holds nothing that another in its place needs; if it does, it begins to let go."""
         del task
         return True
 
-    async def release(self, task: Task) -> None:
+    async def release(self, task: ResourceContext) -> None:
         """It stays, and its stack is about to forget it. Raises NotFound."""
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Begin to remove it. Raises NotFound when it has gone, Conflict while something needs it."""
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """Whether nothing is left of it."""
         del task
         return True
 
-    async def act(self, task: Task, action: str) -> None:
+    async def act(self, task: ResourceContext, action: str) -> None:
         """Begin to check, suspend or resume it. Raises Refused when it is not well, or cannot be."""
 
-    async def has_acted(self, task: Task, action: str) -> bool:
+    async def has_acted(self, task: ResourceContext, action: str) -> bool:
         """Whether that has been done. Raises Refused when it has failed."""
         del task, action
         return True
@@ -328,15 +328,15 @@ class Kind:
         del data, payload
         raise Refused("NoSignal", "The resource does not support signals.")
 
-    async def read(self, db: Connection, task: Task) -> dict[str, Any]:
+    async def read(self, db: Connection, task: ResourceContext) -> dict[str, Any]:
         """What a guest reads at the resource's address. Raises NotFound: most types have nothing for it."""
         del db, task
         raise NotFound("NotFound", "there is nothing to read")
 
-    async def follow(self, db: Connection, task: Task) -> None:
+    async def follow(self, db: Connection, task: ResourceContext) -> None:
         """Do what a signal asks for, in the transaction that takes it."""
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Its attributes."""
         del task
         return {}
@@ -352,11 +352,11 @@ def _is_same(one: Property | None, kept: Any, now: Any) -> bool:
         return True
     if kept != now and kept is not None and one is not None and one.parts:
         with contextlib.suppress(TemplateFault):  # then it is another
-            kept = fitted(one, kept, "")
+            kept = coerce_property(one, kept, "")
     return bool(kept == now)
 
 
-def fitted(one: Property, value: Any, place: str) -> Any:
+def coerce_property(one: Property, value: Any, place: str) -> Any:
     """A value in a property's type. Raises TemplateFault."""
     if value is UNKNOWN or (one.kind == "text" and has_unknown(value)):
         return UNKNOWN
@@ -365,7 +365,7 @@ def fitted(one: Property, value: Any, place: str) -> Any:
         raise TemplateFault(f"Value '{value!s:.80}' is not {WORDS[one.kind]}", place)
     if one.kind == "list" and (one.allowed or one.parts):
         item = Property("map" if one.parts else "text", allowed=one.allowed, parts=one.parts)
-        return [fitted(item, part, f"{place}[{at}]") for at, part in enumerate(found)]
+        return [coerce_property(item, part, f"{place}[{at}]") for at, part in enumerate(found)]
     if found in one.unbuilt:
         raise TemplateFault(f"{found} is not built", place, kind="NotSupported")
     if one.allowed and found not in one.allowed:
@@ -382,7 +382,9 @@ def _parts(known: Mapping[str, Property], given: Mapping[str, Any], place: str) 
         if name not in known:
             raise TemplateFault(f"Unknown Property {name}{nearest(str(name), known)}", place)
         if known[name] is not NOT_BUILT:
-            found[name] = None if value is None else fitted(known[name], value, f"{place}.{name}")
+            found[name] = (
+                None if value is None else coerce_property(known[name], value, f"{place}.{name}")
+            )
         elif value:
             raise TemplateFault(f"{name} is not built", place, kind="NotSupported")
     for name, one in known.items():

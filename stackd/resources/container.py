@@ -16,7 +16,14 @@ from stackd.containers import account_of, path_of
 from stackd.db.stacks import ADOPT, CHECK
 from stackd.fault import TemplateFault
 from stackd.resources.amazon import Translated, parts
-from stackd.resources.base import IN_PLACE, REPLACE, Kind, Property, Task, not_built
+from stackd.resources.base import (
+    IN_PLACE,
+    REPLACE,
+    Property,
+    ResourceContext,
+    ResourceType,
+    not_built,
+)
 from stackd.template.functions import UNKNOWN
 
 META = "X-Container-Meta-"
@@ -29,7 +36,7 @@ BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]")
 OBJECTS_MAX = 1000  # removed in one look
 
 
-class Container(Kind):
+class Container(ResourceType):
     """OS::Swift::Container."""
 
     properties: ClassVar = {
@@ -64,18 +71,18 @@ class Container(Kind):
             _check_line(found[header], f"{place}.{header}")
         return found
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Its name; it is made when it is looked after."""
         task.data["mark"] = task.row["id"]
         return str(task.properties["name"] or _own_name(task))
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Metadata that its template does not have any more goes."""
         del changed
         before = task.row["properties"].get("X-Container-Meta") or {}
         task.data["dropped"] = sorted(before.keys() - task.properties["X-Container-Meta"].keys())
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """Make it, or bring it up to date. Raises Refused when it is somebody else's."""
         seen, given = await _ask(task, "HEAD"), task.properties
         headers = {f"X-Remove-Container-Meta-{one}": "x" for one in task.data.get("dropped", ())}
@@ -92,19 +99,19 @@ class Container(Kind):
                 return True
         raise Refused("Exists", f"there is a container {task.id} already")
 
-    async def has_acted(self, task: Task, action: str) -> bool:
+    async def has_acted(self, task: ResourceContext, action: str) -> bool:
         """It is well if it is there. Raises Refused."""
         if action == CHECK and (await _ask(task, "HEAD")).status == 404:
             raise Refused("Gone", f"there is no container {task.id}")
         return True
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """Raises NotFound when it has gone."""
         if (await _ask(task, "HEAD")).status == 404:
             raise NotFound("NotFound", f"there is no container {task.id}")
         return {}
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """Remove it, with what it holds only if its template says so. Raises Refused."""
         seen = await _ask(task, "HEAD")
         if seen.status == 404 or not _is_ours(task, seen):
@@ -120,7 +127,7 @@ class Container(Kind):
         await store.ask(task.stack, "POST", "?bulk-delete", "\n".join(lines).encode(), plain)
         return False
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Where clients find it."""
         url = task.service.containers.url
         root = f"{url}/v1/{account_of(task.stack)}/{path_of(task.id)}"
@@ -136,12 +143,12 @@ class Container(Kind):
         }
 
 
-async def _ask(task: Task, method: str, query: str = "", **more: Any) -> Reply:
+async def _ask(task: ResourceContext, method: str, query: str = "", **more: Any) -> Reply:
     path = path_of(task.id) + query
     return await task.service.containers.ask(task.stack, method, path, **more)
 
 
-def _own_name(task: Task) -> str:
+def _own_name(task: ResourceContext) -> str:
     """A name that S3 takes as well: at most 63 characters of a to z, 0 to 9 and hyphens."""
     name = (
         f"{task.stack['name'][:24]}-{task.row['name'][:24]}-{task.row['id'].replace('-', '')[:12]}"
@@ -149,7 +156,7 @@ def _own_name(task: Task) -> str:
     return re.sub(r"[^a-z0-9]+", "-", name.lower()).strip("-")
 
 
-def _is_ours(task: Task, seen: Reply) -> bool:
+def _is_ours(task: ResourceContext, seen: Reply) -> bool:
     """By its name, which nobody else has, or by its mark, which an adopted one has brought along."""
     mark = task.data.get("mark")
     return task.id == _own_name(task) or (
@@ -203,9 +210,12 @@ class Bucket(Translated):
             raise TemplateFault(text, "BucketName")
         return {"name": bucket}
 
-    def told(self, task: Task, seen: Mapping[str, Any]) -> dict[str, Any]:
+    def told(self, task: ResourceContext, seen: Mapping[str, Any]) -> dict[str, Any]:
         """See the base."""
         return {"Arn": f"arn:aws:s3:::{task.id}", "DomainName": seen["DomainName"]}
 
 
-KINDS: Mapping[str, Kind] = {"AWS::S3::Bucket": Bucket(), "OS::Swift::Container": Container()}
+KINDS: Mapping[str, ResourceType] = {
+    "AWS::S3::Bucket": Bucket(),
+    "OS::Swift::Container": Container(),
+}

@@ -15,7 +15,7 @@ from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
 from stackd.db import software_configs, software_deployments, stacks
-from stackd.resources.base import IN_PLACE, REPLACE, Kind, Property, Task
+from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
 from stackd.resources.nested import ResourceGroup
 from stackd.resources.wait_conditions import Handle
 from stackd.template.definition import LATER
@@ -49,27 +49,27 @@ class Deployment(Handle):
         software_deployments.STATUS_CODE: "how it has ended",
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """For the agent's next look."""
         name = await super().create(task)
         await self._deploy(task, stacks.CREATE)
         return name
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Once more."""
         del changed
         await self._deploy(task, stacks.UPDATE)
 
-    async def act(self, task: Task, action: str) -> None:
+    async def act(self, task: ResourceContext, action: str) -> None:
         """Once more, if it is wanted then."""
         await self._deploy(task, action)
 
-    async def has_acted(self, task: Task, action: str) -> bool:
+    async def has_acted(self, task: ResourceContext, action: str) -> bool:
         """When the agent says so."""
         del action
         return await self.is_ready(task)
 
-    async def _deploy(self, task: Task, action: str) -> None:
+    async def _deploy(self, task: ResourceContext, action: str) -> None:
         """Give the server a configuration of its own, with all values in it. Raises NotFound."""
         given, table = task.properties, software_deployments.TABLE
         async with task.service.database.write() as db:
@@ -106,7 +106,7 @@ class Deployment(Handle):
                     db, software_configs.TABLE, software_configs.TABLE.c.id == before["config_id"]
                 )
 
-    async def _source(self, db: Connection, task: Task) -> Row:
+    async def _source(self, db: Connection, task: ResourceContext) -> Row:
         """The configuration that it names; without one, an empty one."""
         name = task.properties["config"]
         if not name:
@@ -116,7 +116,7 @@ class Deployment(Handle):
             raise NotFound("NotFound", f"Software config with id {name[:80]} not found")
         return found
 
-    def _own_inputs(self, task: Task, action: str) -> list[Row]:
+    def _own_inputs(self, task: ResourceContext, action: str) -> list[Row]:
         """What the agent's hooks want to know, and where they answer."""
         stack, given = task.stack, task.properties
         values = {
@@ -135,11 +135,11 @@ class Deployment(Handle):
         del inputs, given
         return str(source["config"])
 
-    async def _row(self, task: Task) -> Row | None:
+    async def _row(self, task: ResourceContext) -> Row | None:
         async with task.service.database.read() as db:
             return await rows.by_id(db, software_deployments.TABLE, task.row["id"])
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """When the agent has answered. Raises Refused with its words when that was a failure."""
         row = await self._row(task)
         if row is None or (row["action"] in stacks.ROUNDS and row["action"] != task.row["action"]):
@@ -154,7 +154,7 @@ class Deployment(Handle):
         words = "succeeded" if code == "0" else f"failed ({code})"
         return {**data, "told": dict(payload)}, f"Signal: deployment {words}"
 
-    async def follow(self, db: Connection, task: Task) -> None:
+    async def follow(self, db: Connection, task: ResourceContext) -> None:
         """Keep what came of it; an answer that nobody waits for changes nothing."""
         told = task.data.pop("told")
         await rows.update(db, stacks.RESOURCES, task.row["id"], {"data": task.data})
@@ -173,7 +173,7 @@ class Deployment(Handle):
             return told
         return dict.fromkeys(told, UNKNOWN) | {LATER: True}
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """What the agent has said, by the names of outputs; null for those that it has left out."""
         async with task.service.database.read() as db:
             row = await rows.by_id(db, software_deployments.TABLE, task.row["id"])
@@ -181,12 +181,12 @@ class Deployment(Handle):
         outputs = [str(one.get("name")) for one in (config or {}).get("outputs") or ()]
         return dict.fromkeys((*self.attributes, *outputs)) | (row["output_values"] if row else {})
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Have the server undo it, if that is wanted."""
         with contextlib.suppress(NotFound):  # nobody knows any more what was deployed
             await self._deploy(task, stacks.DELETE)
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """When that has been done, or the server has gone; then it is taken from the server's list."""
         row = await self._row(task)
         if row is None:
@@ -203,7 +203,7 @@ class Deployment(Handle):
             )
         return True
 
-    async def _is_there(self, task: Task) -> bool:
+    async def _is_there(self, task: ResourceContext) -> bool:
         try:
             await task.ask("GET", f"{SERVERS}/{task.properties['server']}")
         except NotFound:
@@ -233,7 +233,7 @@ class StructuredDeployment(Deployment):
             software_deployments.filled(config, given["input_key"], values)
         )
 
-    async def _source(self, db: Connection, task: Task) -> Row:
+    async def _source(self, db: Connection, task: ResourceContext) -> Row:
         """An object, also when it names none."""
         found = await super()._source(db, task)
         return found if task.properties["config"] else {**found, "structured": True, "config": "{}"}
@@ -253,7 +253,7 @@ class DeploymentGroup(ResourceGroup):
         "deploy_status_codes": "of each, by name",
     }
 
-    def resources(self, task: Task) -> dict[str, Any]:
+    def resources(self, task: ResourceContext) -> dict[str, Any]:
         """A deployment for each server."""
         given = {name: task.properties[name] for name in self.properties if name != "servers"}
         return {
@@ -261,12 +261,12 @@ class DeploymentGroup(ResourceGroup):
             for name, server in task.properties["servers"].items()
         }
 
-    def examples(self, task: Task) -> dict[str, Any]:
+    def examples(self, task: ResourceContext) -> dict[str, Any]:
         """None: its own properties are theirs."""
         del task
         return {}
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Of each output the values of all, by name."""
         held = await self.held(task)
         names = {name for row in held for name in row["attributes"]}
@@ -284,7 +284,7 @@ class StructuredDeploymentGroup(DeploymentGroup):
     }
 
 
-KINDS: dict[str, Kind] = {
+KINDS: dict[str, ResourceType] = {
     "OS::Heat::SoftwareDeployment": Deployment(),
     "OS::Heat::StructuredDeployment": StructuredDeployment(),
     "OS::Heat::SoftwareDeploymentGroup": DeploymentGroup(),

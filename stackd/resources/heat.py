@@ -15,9 +15,9 @@ from stackd.resources.base import (
     IN_PLACE,
     NEEDED_TEXT,
     REPLACE,
-    Kind,
     Property,
-    Task,
+    ResourceContext,
+    ResourceType,
     not_built,
     texts,
 )
@@ -52,13 +52,13 @@ PART = {
 }
 
 
-class Nothing(Kind):
+class Nothing(ResourceType):
     """OS::Heat::None: it takes any property, tells nothing, and stands where something else was to be."""
 
     any_property = any_attribute = True
 
 
-class RandomString(Kind):
+class RandomString(ResourceType):
     """OS::Heat::RandomString."""
 
     properties: ClassVar = {
@@ -74,7 +74,7 @@ class RandomString(Kind):
     }
     attributes: ClassVar = {"value": "the text"}
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """As many characters as it asks for, of each class at least so many."""
         given = task.properties
         size = given["length"]
@@ -104,7 +104,7 @@ class RandomString(Kind):
     def _any(self, env: Any, letters: str) -> str:
         return letters[int.from_bytes(env.random_bytes(8), "big") % len(letters)]
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """The text."""
         return {"value": task.data["value"]}
 
@@ -113,7 +113,7 @@ class RandomString(Kind):
         return row["data"]["value"]
 
 
-class Value(Kind):
+class Value(ResourceType):
     """OS::Heat::Value."""
 
     properties: ClassVar = {
@@ -134,12 +134,12 @@ class Value(Kind):
         del told, changed
         return {"value": after["value"]}
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """What it was given."""
         return {"value": task.properties["value"]}
 
 
-class SoftwareConfig(Kind):
+class SoftwareConfig(ResourceType):
     """OS::Heat::SoftwareConfig: a text that never changes."""
 
     properties: ClassVar = {
@@ -157,7 +157,7 @@ class SoftwareConfig(Kind):
         """What guests get."""
         return str(given["config"])
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Write it down."""
         given = task.properties
         parts = {name: given.get(name) for name in ("inputs", "outputs", "options")}
@@ -169,18 +169,18 @@ class SoftwareConfig(Kind):
             await software_configs.insert(db, made)
         return str(made["id"])
 
-    async def adopt(self, task: Task) -> str:
+    async def adopt(self, task: ResourceContext) -> str:
         """Write it down once more: the other one may be in use."""
         return await self.create(task)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Forget it."""
         async with task.service.database.write() as db:
             table, mine = software_configs.TABLE, task.stack["project_id"]
             if not await rows.delete(db, table, table.c.id == task.id, table.c.project_id == mine):
                 raise NotFound("NotFound", "it has gone")
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """The text."""
         return {"config": self.text(task.properties)}
 
@@ -198,7 +198,7 @@ class StructuredConfig(SoftwareConfig):
         """As it is kept."""
         return software_deployments.text_of(given["config"])
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """The object."""
         return {"config": task.properties["config"]}
 
@@ -234,7 +234,7 @@ class SoftwareComponent(SoftwareConfig):
         """As it is kept."""
         return software_deployments.text_of({"configs": given["configs"]})
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """All of them."""
         told = {"configs": task.properties["configs"]}
         return {**told, "config": told}
@@ -258,7 +258,7 @@ class MultipartMime(SoftwareConfig):
         "group": Property(default="Heat::Ungrouped", change=REPLACE),
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """With the texts of the configurations that it names."""
         parts = []
         for part in task.properties["parts"]:
@@ -277,51 +277,51 @@ class MultipartMime(SoftwareConfig):
         task.properties = {**task.properties, "config": task.data["text"]}
         return await super().create(task)
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """The whole."""
         return {"config": task.data["text"]}
 
 
-class Waiting(Kind):
+class Waiting(ResourceType):
     """What takes its time for what is done with it."""
 
     only_waits = True
 
-    def wait_s(self, task: Task, action: str) -> float:
+    def wait_s(self, task: ResourceContext, action: str) -> float:
         """How long: `action` is in capitals."""
         raise NotImplementedError
 
-    def _until_us(self, task: Task, action: str) -> int:
+    def _until_us(self, task: ResourceContext, action: str) -> int:
         return task.service.now_us() + int(min(self.wait_s(task, action), WAIT_S_MAX) * 1e6)
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """It is there after a while."""
         task.data["until_us"] = self._until_us(task, "CREATE")
         return task.own_name()
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """After a while."""
         return bool(task.service.now_us() >= task.data["until_us"])
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """The same."""
         del changed
         task.data["until_us"] = self._until_us(task, "UPDATE")
 
-    async def act(self, task: Task, action: str) -> None:
+    async def act(self, task: ResourceContext, action: str) -> None:
         """The same."""
         task.data["until_us"] = self._until_us(task, action)
 
-    async def has_acted(self, task: Task, action: str) -> bool:
+    async def has_acted(self, task: ResourceContext, action: str) -> bool:
         """After a while."""
         del action
         return bool(task.service.now_us() >= task.data["until_us"])
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """The same."""
         task.data.setdefault("gone_us", self._until_us(task, "DELETE"))
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """After a while."""
         return bool(task.service.now_us() >= task.data["gone_us"])
 
@@ -341,7 +341,7 @@ class Delay(Waiting):
         ),
     }
 
-    def wait_s(self, task: Task, action: str) -> float:
+    def wait_s(self, task: ResourceContext, action: str) -> float:
         """By chance, between two bounds."""
         given = task.properties
         if action not in given["actions"]:
@@ -376,12 +376,12 @@ class TestResource(Waiting):
             return dict.fromkeys(found, REPLACE)
         return found
 
-    def wait_s(self, task: Task, action: str) -> float:
+    def wait_s(self, task: ResourceContext, action: str) -> float:
         """As long as it was told to."""
         given = task.properties
         return float(given["action_wait_secs"].get(action.lower(), given["wait_secs"]) or 0)
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """Or fails, if it was told to."""
         if not await super().is_ready(task):
             return False
@@ -397,12 +397,12 @@ class TestResource(Waiting):
             return dict.fromkeys(told, UNKNOWN)
         return {"output": after["value"], **more}
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Its value, and whatever it was told to tell."""
         return {"output": task.properties["value"], **task.properties["attributes"]}
 
 
-KINDS: dict[str, Kind] = {
+KINDS: dict[str, ResourceType] = {
     "OS::Heat::Delay": Delay(),
     "OS::Heat::None": Nothing(),
     "OS::Heat::RandomString": RandomString(),

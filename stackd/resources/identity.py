@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 
 from core.errors import NotFound
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED, Property, Task
+from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED, Property, ResourceContext
 from stackd.resources.rest_resource import ApiKind, told
 from stackd.template.functions import UNKNOWN
 
@@ -34,11 +34,11 @@ class IdentityKind(ApiKind):
     left_out: ClassVar = frozenset({"roles", "groups"})
     told_as: ClassVar = {"enabled_flag": "enabled"}
 
-    async def named(self, task: Task, noun: str, name: Any) -> str:
+    async def named(self, task: ResourceContext, noun: str, name: Any) -> str:
         """The id of a domain, project, user, group or role by id or name. Raises NotFound."""
         return await task.find(f"{BASE}/{noun}s", f"{noun}s", name, as_admin=True)
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Its domain and its projects by name as well."""
         found = await super().body(task, properties)
         for name, noun in (
@@ -58,7 +58,7 @@ class Domain(IdentityKind):
     properties: ClassVar = {"name": TEXT, "description": DESCRIPTION, "enabled": ENABLED}
     attributes: ClassVar = told("name", "description", "enabled_flag")
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """One that is enabled cannot be deleted."""
         await self.ask(task, "PATCH", f"{self.path}/{task.id}", {"domain": {"enabled": False}})
         await super().remove(task)
@@ -130,7 +130,7 @@ class Endpoint(IdentityKind):
         "enabled": ENABLED,
     }
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Its service by name as well."""
         found = await super().body(task, properties)
         if "service_id" in found:
@@ -153,7 +153,9 @@ class Holder(IdentityKind):
                 raise TemplateFault(text, f"{place}.roles")
         return found
 
-    async def links(self, task: Task, holder_id: str, given: Mapping[str, Any]) -> set[str]:
+    async def links(
+        self, task: ResourceContext, holder_id: str, given: Mapping[str, Any]
+    ) -> set[str]:
         """Paths that are there as long as what the properties say of roles and groups holds. Raises NotFound."""
         found = set()
         for one in given.get("roles") or ():
@@ -165,7 +167,7 @@ class Holder(IdentityKind):
             found.add(f"groups/{await self.named(task, 'group', name)}/users/{holder_id}")
         return found
 
-    async def link(self, task: Task, holder_id: str, wanted: Mapping[str, Any]) -> None:
+    async def link(self, task: ResourceContext, holder_id: str, wanted: Mapping[str, Any]) -> None:
         """Give it these, and take what it was given before."""
         before, after = set(task.data.get("links", ())), await self.links(task, holder_id, wanted)
         for path in sorted(after - before):
@@ -175,13 +177,13 @@ class Holder(IdentityKind):
                 await self.ask(task, "DELETE", f"{BASE}/{path}")
         task.data["links"] = sorted(after)
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """With its roles and groups."""
         made = await super().create(task)
         await self.link(task, made, task.properties)
         return made
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """The same."""
         await super().update(task, changed)
         await self.link(task, task.id, task.properties)
@@ -229,22 +231,22 @@ class UserRoles(Holder):
         "roles": ROLES,
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Give them."""
         holder_id = await self.named(task, self.singular, task.properties[self.singular])
         await self.link(task, holder_id, task.properties)
         return holder_id
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Give and take."""
         del changed
         await self.link(task, task.id, task.properties)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Take them all; who had them stays."""
         await self.link(task, task.id, {})
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """They are taken at once."""
         del task
         return True

@@ -12,14 +12,14 @@ from collections.abc import Mapping
 from typing import Any
 
 from core.sql.rows import Row
-from stackd.resources.base import Kind, Task
+from stackd.resources.base import ResourceContext, ResourceType
 from stackd.template.functions import has_unknown
 
 # Key in a resource's data: by property name, a digest of the value that is still in effect.
 IN_EFFECT = "in_effect"
 
 
-def record(task: Task, kind: Kind, requested: Mapping[str, Any]) -> None:
+def record(task: ResourceContext, kind: ResourceType, requested: Mapping[str, Any]) -> None:
     """Store in `task.data` which values stay in effect after an in-place update to `requested`."""
     in_effect = dict(task.data.pop(IN_EFFECT, {}))
     ignored = kind.ignored(requested)

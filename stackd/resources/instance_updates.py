@@ -13,7 +13,7 @@ from urllib.parse import quote
 from core.errors import Conflict, NotFound
 from core.sql.rows import Row
 from stackd.resources.amazon_network import outer_network
-from stackd.resources.base import Task
+from stackd.resources.base import ResourceContext
 from stackd.resources.network import BASE as NETWORKS
 from stackd.resources.network import group
 from stackd.resources.volume import SERVERS, SHARES, Volume
@@ -52,7 +52,7 @@ def _devices(volumes: Entries | None) -> dict[str, str | None]:
     return {str(volume.get("VolumeId")): volume.get("Device") for volume in volumes or ()}
 
 
-def plan_volumes(task: Task) -> None:
+def plan_volumes(task: ResourceContext) -> None:
     """Store in `task.data` which volumes `sync_volumes` must attach and detach."""
     requested = _devices(task.properties["Volumes"])
     unfinished = task.data.get(VOLUME_PLAN, {}).get("detach", ())
@@ -60,7 +60,7 @@ def plan_volumes(task: Task) -> None:
     task.data[VOLUME_PLAN] = {"attach": requested, "detach": sorted(previous - requested.keys())}
 
 
-async def sync_volumes(task: Task) -> bool:
+async def sync_volumes(task: ResourceContext) -> bool:
     """Start the next step of the volume plan. Return True if the plan is complete.
 
     Raises:
@@ -91,11 +91,11 @@ async def sync_volumes(task: Task) -> bool:
     return True
 
 
-async def _volume(task: Task, volume_id: str) -> Row:
+async def _volume(task: ResourceContext, volume_id: str) -> Row:
     return dict((await task.ask("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"])
 
 
-async def set_security_groups(task: Task, names: Sequence[str]) -> None:
+async def set_security_groups(task: ResourceContext, names: Sequence[str]) -> None:
     """Give all ports of the instance exactly these security groups (names or IDs)."""
     requested = {await group(task, name) for name in names}
     ports = (await task.ask("GET", f"{NETWORKS}/ports?device_id={task.id}"))["ports"]
@@ -106,13 +106,13 @@ async def set_security_groups(task: Task, names: Sequence[str]) -> None:
             await task.ask("POST", f"{SERVERS}/{task.id}/action", body)
 
 
-async def attached_interfaces(task: Task) -> list[Row]:
+async def attached_interfaces(task: ResourceContext) -> list[Row]:
     """Return the instance's interface attachments as the Compute API lists them."""
     reply = await task.ask("GET", f"{SERVERS}/{task.id}/os-interface")
     return list(reply["interfaceAttachments"])
 
 
-async def update_port(task: Task, port_id: str, interface: Mapping[str, Any]) -> None:
+async def update_port(task: ResourceContext, port_id: str, interface: Mapping[str, Any]) -> None:
     """Apply `GroupSet` and `AssociatePublicIpAddress` to a port that the instance keeps."""
     groups = [await group(task, name) for name in interface.get("GroupSet") or ["default"]]
     await task.ask("PUT", f"{NETWORKS}/ports/{port_id}", {"port": {"security_groups": groups}})
@@ -126,7 +126,9 @@ async def update_port(task: Task, port_id: str, interface: Mapping[str, Any]) ->
         await _release_own(task, addresses)
 
 
-async def move_floating_ips(task: Task, leaving: Sequence[str], ports: Sequence[str]) -> None:
+async def move_floating_ips(
+    task: ResourceContext, leaving: Sequence[str], ports: Sequence[str]
+) -> None:
     """Move Elastic IPs from the `leaving` ports to the first of `ports`.
 
     Public addresses that the instance allocated for those ports are released.
@@ -140,12 +142,12 @@ async def move_floating_ips(task: Task, leaving: Sequence[str], ports: Sequence[
             await task.ask("PUT", f"{NETWORKS}/floatingips/{address}", body)
 
 
-async def _floating_ips(task: Task, port_id: str) -> list[str]:
+async def _floating_ips(task: ResourceContext, port_id: str) -> list[str]:
     reply = await task.ask("GET", f"{NETWORKS}/floatingips?port_id={port_id}")
     return [address["id"] for address in reply["floatingips"]]
 
 
-async def _release_own(task: Task, addresses: Sequence[str]) -> None:
+async def _release_own(task: ResourceContext, addresses: Sequence[str]) -> None:
     for address in set(addresses).intersection(task.data["addresses"]):
         with contextlib.suppress(NotFound):
             await task.ask("DELETE", f"{NETWORKS}/floatingips/{address}")

@@ -18,15 +18,22 @@ from core.sql.rows import Row
 from stackd import abandon_adopt, admin_rights, custom_constraints, quota, restore
 from stackd.db import stacks
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, NEEDED_TEXT, Kind, Property, Task, fitted
+from stackd.resources.base import (
+    IN_PLACE,
+    NEEDED_TEXT,
+    Property,
+    ResourceContext,
+    ResourceType,
+    coerce_property,
+)
 from stackd.restore import MEMBERSHIP
 from stackd.template.definition import (
     FAILURES,
     LATER,
     MEMBERS,
     REFERENCE,
-    Design,
-    Wanted,
+    ResolvedTemplate,
+    StackDefinition,
     secrets_of,
 )
 from stackd.template.environment import Environment
@@ -63,29 +70,29 @@ AMAZONS = {
 DURATION = re.compile(r"PT(?:(\d{1,9})H)?(?:(\d{1,9})M)?(?:(\d{1,9})S)?")
 
 
-class Nested(Kind):
+class Nested(ResourceType):
     """What is made of a template of its own."""
 
     only_waits = any_attribute = True
 
-    def wanted(self, task: Task) -> Wanted:
+    def wanted(self, task: ResourceContext) -> StackDefinition:
         """What the inner stack is to be. Raises TemplateFault."""
         raise NotImplementedError
 
-    def sample(self, task: Task) -> Wanted | None:
+    def sample(self, task: ResourceContext) -> StackDefinition | None:
         """So much of that as is judged beforehand, of properties that may be UNKNOWN; None for nothing. Raises Refused."""
         del task
         return None
 
-    async def prepare(self, task: Task) -> None:
+    async def prepare(self, task: ResourceContext) -> None:
         """Raise TemplateFault for what cannot be a stack."""
         await custom_constraints.check(task, await task.service.offload(self._check, task))
 
-    def _check(self, task: Task) -> Design:
+    def _check(self, task: ResourceContext) -> ResolvedTemplate:
         facts = {"name": task.own_name(), "id": "", "project_id": task.stack["project_id"]}
-        return Design(self.wanted(task), stacks.facts_of(facts), evaluate=Expressions())
+        return ResolvedTemplate(self.wanted(task), stacks.facts_of(facts), evaluate=Expressions())
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Begin the inner stack, in the transaction of the outer one."""
         owner = task.stack
         await self._check_depth(task)
@@ -103,22 +110,22 @@ class Nested(Kind):
             await stacks.insert(db, task.service, inner)
         return str(inner["id"])
 
-    async def adopt(self, task: Task) -> str:
+    async def adopt(self, task: ResourceContext) -> str:
         """A new stack that takes up all that was in the other one."""
         within = task.data.pop("within", {})
         made = await self.create(task)
         async with task.service.database.write() as db:
             inner = await stacks.get(db, made)
             await rows.update(db, stacks.TABLE, made, {"action": stacks.ADOPT})
-            await abandon_adopt.take_up(db, task.service, inner, within)
+            await abandon_adopt.adopt(db, task.service, inner, within)
         return made
 
-    def timeout_min(self, task: Task) -> int | None:
+    def timeout_min(self, task: ResourceContext) -> int | None:
         """How long what is done with it may take: as long as with all around it."""
         found: int | None = task.stack["timeout_min"]
         return found
 
-    async def _change(self, task: Task, inner: Row, action: str, **columns: Any) -> None:
+    async def _change(self, task: ResourceContext, inner: Row, action: str, **columns: Any) -> None:
         """Begin to do something with its stack."""
         columns |= {"action": action, "status": stacks.IN_PROGRESS}
         columns |= {"revision": inner["revision"] + 1, "begun_us": task.service.now_us()}
@@ -126,16 +133,16 @@ class Nested(Kind):
         async with task.service.database.write() as db:
             await stacks.change(db, task.service, inner, **columns)
 
-    async def act(self, task: Task, action: str) -> None:
+    async def act(self, task: ResourceContext, action: str) -> None:
         """The same with all in it."""
         await self._change(task, await self.inner(task), action)
 
-    async def has_acted(self, task: Task, action: str) -> bool:
+    async def has_acted(self, task: ResourceContext, action: str) -> bool:
         """When it has been done with all in it."""
         del action
         return await self.is_ready(task)
 
-    async def _check_depth(self, task: Task) -> None:
+    async def _check_depth(self, task: ResourceContext) -> None:
         depth, above = 1, task.stack
         async with task.service.database.read() as db:
             while above["owner_id"] is not None:
@@ -143,7 +150,7 @@ class Nested(Kind):
         if depth > stacks.DEPTH_MAX:
             raise Refused("RequestLimitExceeded", f"Recursion depth exceeds {stacks.DEPTH_MAX}.")
 
-    async def inner(self, task: Task) -> Row:
+    async def inner(self, task: ResourceContext) -> Row:
         """Its stack. Raises NotFound."""
         async with task.service.database.read() as db:
             row = await rows.by_id(db, stacks.TABLE, task.id)
@@ -151,22 +158,22 @@ class Nested(Kind):
             raise NotFound("NotFound", "the nested stack has gone")
         return stacks.with_files(row, task.stack["wanted"]["files"])
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """When all in it is; a failure's reason begins where it was."""
         inner = await self.inner(task)
         if inner["status"] == stacks.FAILED:
             raise Refused("Failed", inner["reason"])
         return bool(inner["status"] == stacks.COMPLETE)
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """All in it is looked at, too."""
         await self.inner(task)
         return {SOURCES: None}
 
-    async def plan(self, task: Task) -> None:
+    async def plan(self, task: ResourceContext) -> None:
         """What a change decides before `wanted` is asked, into `task.data`. It only reads: a preview asks it, too."""
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """It becomes what its template says now."""
         del changed
         await self.plan(task)
@@ -177,7 +184,7 @@ class Nested(Kind):
             await quota.check_within(db, inner["project_id"], grown_bytes)
         await self._change(task, inner, stacks.UPDATE, wanted=wanted)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """All in it goes, then it."""
         inner = await self.inner(task)
         if inner["action"] != stacks.DELETE or inner["status"] == stacks.FAILED:
@@ -185,7 +192,7 @@ class Nested(Kind):
             wanted = {**inner["wanted"], "files": {}, "removers": removers}
             await self._change(task, inner, stacks.DELETE, wanted=wanted)
 
-    async def release(self, task: Task) -> None:
+    async def release(self, task: ResourceContext) -> None:
         """A stack of its own from now on, which its users change and delete."""
         inner = await self.inner(task)
         own: Row = {"owner_id": None, "root_id": inner["id"], "wanted": inner["wanted"]}
@@ -194,15 +201,15 @@ class Nested(Kind):
             inner["brief"] = {**inner["brief"], "hides": hides}
             within = [inner["id"]]
             while within:
-                below = await rows.among(db, stacks.TABLE, "owner_id", within)
+                below = await rows.filter_in(db, stacks.TABLE, "owner_id", within)
                 within = [one["id"] for one in below]
                 belongs = stacks.TABLE.c.id.in_(within)
                 await rows.update_where(db, stacks.TABLE, {"root_id": inner["id"]}, belongs)
             alone = await stacks.change(db, task.service, inner, **own)
             if alone["status"] == stacks.IN_PROGRESS:
-                await stacks.go_on(db, task.service, alone)
+                await stacks.enqueue(db, task.service, alone)
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """Its stack has been deleted."""
         try:
             inner = await self.inner(task)
@@ -217,14 +224,14 @@ class Nested(Kind):
         del after, changed
         return dict.fromkeys(told.keys() - {FAILURES, MEMBERS}, UNKNOWN) | {LATER: True}
 
-    def foreseen(self, task: Task, design: Design) -> Row:
+    def foreseen(self, task: ResourceContext, design: ResolvedTemplate) -> Row:
         """What `tell` will say, of the design within as a preview has left it. Pure."""
         values = {name: design.foreseen(name) for name in design.template.outputs}
         told = {"stack_name": task.own_name(), "OS::stack_id": task.id, **values}
         told["outputs"] = values
         return told | {MEMBERS: _members(design)} if _asked(task) else told
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Its outputs, also each by its own name."""
         inner = await self.inner(task)
         async with task.service.database.read() as db:
@@ -237,11 +244,13 @@ class Nested(Kind):
             told[MEMBERS] = {row["name"]: _told(row) for row in current if row["name"] in asked}
         return {**told, FAILURES: outputs.failures} if outputs.failures else told
 
-    def _inside(self, task: Task, template: dict[str, Any], parameters: dict[str, Any]) -> Wanted:
-        above = stacks.wanted_of(task.stack["wanted"])
+    def _inside(
+        self, task: ResourceContext, template: dict[str, Any], parameters: dict[str, Any]
+    ) -> StackDefinition:
+        above = stacks.load_definition(task.stack["wanted"])
         registry = above.environment.within(task.row["name"], task.row["kind"])
         environment = Environment(parameters, above.environment.parameter_defaults, registry)
-        return Wanted(
+        return StackDefinition(
             template,
             environment,
             region=above.region,
@@ -292,16 +301,16 @@ class Stack(Nested):
             )
             raise TemplateFault(text) from None
 
-    def timeout_min(self, task: Task) -> int | None:
+    def timeout_min(self, task: ResourceContext) -> int | None:
         """As long as it says itself."""
         return task.properties["timeout"] or super().timeout_min(task)
 
-    def wanted(self, task: Task) -> Wanted:
+    def wanted(self, task: ResourceContext) -> StackDefinition:
         """Its own template."""
         given = task.properties
         return self._inside(task, loaded(given["template"]), given["parameters"])
 
-    def sample(self, task: Task) -> Wanted | None:
+    def sample(self, task: ResourceContext) -> StackDefinition | None:
         """All, once the names of its parameters are known."""
         given = task.properties
         return None if UNKNOWN in (given["template"], given["parameters"]) else self.wanted(task)
@@ -313,18 +322,18 @@ class File(Nested):
     any_property = True
     attributes: ClassVar = {"outputs": "all of them", "OS::stack_id": "the stack's own id"}
 
-    def text(self, task: Task) -> str:
+    def text(self, task: ResourceContext) -> str:
         """The file's. Raises TemplateFault."""
         files, name = task.stack["wanted"]["files"], task.row["kind"]
         if name not in files:
             raise TemplateFault(f'the template "{name}" is not among the files')
         return str(files[name])
 
-    def sample(self, task: Task) -> Wanted | None:
+    def sample(self, task: ResourceContext) -> StackDefinition | None:
         """All, once the names of its properties are known: without them it has none at all."""
         return self.wanted(task) if task.properties else None
 
-    def given(self, task: Task) -> dict[str, Any]:
+    def given(self, task: ResourceContext) -> dict[str, Any]:
         """Values of its parameters, but for nulls."""
         return {
             key: one
@@ -332,12 +341,12 @@ class File(Nested):
             if one is not None and key not in {SOURCES, FACADE, ASKED}
         }
 
-    def wanted(self, task: Task) -> Wanted:
+    def wanted(self, task: ResourceContext) -> StackDefinition:
         """The file's template. As in Heat, null is a parameter's default, or else its empty value."""
         template, given = loaded(self.text(task)), self.given(task)
         if nulls := [key for key, one in task.properties.items() if one is None]:
             declared = parsed(template).parameters
-            defaults = stacks.wanted_of(task.stack["wanted"]).environment.parameter_defaults
+            defaults = stacks.load_definition(task.stack["wanted"]).environment.parameter_defaults
             for key in nulls:
                 if key in declared and defaults.get(key, declared[key].get("default")) is None:
                     given[key] = EMPTY.get(str(declared[key].get("type")), "")
@@ -369,14 +378,14 @@ class ResourceGroup(Nested):
         "removed_rsrc_list": "names that are not used any more",
     }
 
-    def members(self, task: Task) -> tuple[int, Mapping[str, Any], str, set[str]]:
+    def members(self, task: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
         """How many, of what, where their numbers go, and which are to have gone. Raises Refused."""
         given = task.properties
         if not 0 <= given["count"] <= GROUP_MAX:
             raise Refused("Refused", f"count must be 0 to {GROUP_MAX}")
         return given["count"], given["resource_def"], given["index_var"], _removed(task)
 
-    def resources(self, task: Task) -> dict[str, Any]:
+    def resources(self, task: ResourceContext) -> dict[str, Any]:
         """All in it, by name."""
         count, definition, mark, gone = self.members(task)
         if count * weight(definition) > RESULT_CHARS_MAX:
@@ -385,11 +394,11 @@ class ResourceGroup(Nested):
         names = list(itertools.islice(numbers, count))
         return {name: _numbered(definition, mark, name) for name in names}
 
-    def policy(self, task: Task) -> Mapping[str, Any]:
+    def policy(self, task: ResourceContext) -> Mapping[str, Any]:
         """What its template says of how it is changed."""
         return task.properties.get(POLICY) or {}
 
-    def wanted(self, task: Task) -> Wanted:
+    def wanted(self, task: ResourceContext) -> StackDefinition:
         """A template with so many resources. Where few may be worked on at a time, each one waits for an earlier one."""
         resources = self.resources(task)
         policy = self.policy(task).get(BATCH if task.row["physical_id"] is None else ROLLING)
@@ -400,11 +409,11 @@ class ResourceGroup(Nested):
         pause_s = (policy or {}).get("pause_time") or 0
         return msgspec.structs.replace(self._of(task, resources), pause_s=pause_s)
 
-    def _of(self, task: Task, resources: dict[str, Any]) -> Wanted:
+    def _of(self, task: ResourceContext, resources: dict[str, Any]) -> StackDefinition:
         version = task.stack["wanted"]["template"].get(VERSION, VERSIONS[-1])
         return self._inside(task, {"heat_template_version": version, "resources": resources}, {})
 
-    def examples(self, task: Task) -> dict[str, Any]:
+    def examples(self, task: ResourceContext) -> dict[str, Any]:
         """Members that stand for all: the first, if there is sure to be one. Raises Refused."""
         given = task.properties
         if any(given.get(name) is UNKNOWN for name in SIZES):
@@ -412,7 +421,7 @@ class ResourceGroup(Nested):
         count, definition, mark, _ = self.members(task)
         return {"0": _numbered(definition, mark, "0")} if count else {}
 
-    def sample(self, task: Task) -> Wanted | None:
+    def sample(self, task: ResourceContext) -> StackDefinition | None:
         """Its examples, as far as their types are known."""
         known = {
             name: one
@@ -422,12 +431,12 @@ class ResourceGroup(Nested):
         }
         return self._of(task, known) if known else None
 
-    async def prepare(self, task: Task) -> None:
+    async def prepare(self, task: ResourceContext) -> None:
         """It may be one that a snapshot brings back."""
         task.data |= _restored(task).get("members", {})
         await super().prepare(task)
 
-    async def plan(self, task: Task) -> None:
+    async def plan(self, task: ResourceContext) -> None:
         """Those that are to go for good are told by their names, or by what stands for them."""
         if _recall(task):
             return
@@ -439,13 +448,13 @@ class ResourceGroup(Nested):
             task.data.setdefault(stacks.GONE_BEFORE, sorted(before))
             task.data["gone"] = sorted(gone | (before if kept else before & asked))
 
-    async def held(self, task: Task) -> list[Row]:
+    async def held(self, task: ResourceContext) -> list[Row]:
         """Rows of all in it."""
         async with task.service.database.read() as db:
             every = await stacks.resources_of(db, task.id)
         return [row for row in every if not row["replaced"]]
 
-    def foreseen(self, task: Task, design: Design) -> Row:
+    def foreseen(self, task: ResourceContext, design: ResolvedTemplate) -> Row:
         """See the base; what kinds of groups tell besides is not known when a member changes."""
         members, before = _members(design), task.row["attributes"]
         refs = {name: design.reference(name) for name in design.resources}
@@ -453,7 +462,7 @@ class ResourceGroup(Nested):
         more = before if members == before.get(MEMBERS) else dict.fromkeys(before, UNKNOWN)
         return {**more, **told, "removed_rsrc_list": sorted(_removed(task), key=int)}
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """What stands for each, in their order, and what each tells."""
         held = sorted(await self.held(task), key=lambda row: int(row["name"]))
         refs = {row["name"]: _reference(row) for row in held}
@@ -462,12 +471,12 @@ class ResourceGroup(Nested):
         return {**told, "removed_rsrc_list": sorted(_removed(task), key=int)}
 
 
-def _restored(task: Task) -> Row:
+def _restored(task: ResourceContext) -> Row:
     """What a restoration that has not ended says of a stack within."""
     return restore.part(restore.of(task.stack["wanted"]), task.row["name"], task.row["type"])
 
 
-def _recall(task: Task) -> bool:
+def _recall(task: ResourceContext) -> bool:
     """Whether a group is restored now, and has the members of the snapshot. When that has failed and is given up, it has those from before."""
     said, before = _restored(task), task.data.pop("unrestored", None)
     members = {name: task.data.pop(name) for name in MEMBERSHIP if name in task.data}
@@ -488,21 +497,21 @@ def _told(row: Row) -> dict[str, Any]:
     return {**row["attributes"], REFERENCE: _reference(row)}
 
 
-def _members(design: Design) -> dict[str, Any]:
+def _members(design: ResolvedTemplate) -> dict[str, Any]:
     """The same for all that a design knows of."""
     known = design.known.items()
     told = {name: {**one.attributes, REFERENCE: one.reference} for name, one in known}
     return {name: told.get(name, UNKNOWN) for name in design.resources}
 
 
-def _asked(task: Task) -> set[str]:
+def _asked(task: ResourceContext) -> set[str]:
     """Names of resources within that the template around them asks for, as `resource.NAME`."""
     every = attributes_in(task.stack["wanted"]["template"])
     mine = [attribute for name, attribute in every if name == task.row["name"]]
     return {one.split(".")[1] for one in mine if one.startswith("resource.")}
 
 
-def _removed(task: Task) -> set[str]:
+def _removed(task: ResourceContext) -> set[str]:
     """Names of a group that are not used any more."""
     return set(task.data.get("gone", ()))
 
@@ -516,7 +525,7 @@ class ResourceChain(ResourceGroup):
         "concurrent": Property("boolean", default=False, change=IN_PLACE),
     }
 
-    def resources(self, task: Task) -> dict[str, Any]:
+    def resources(self, task: ResourceContext) -> dict[str, Any]:
         """All in it, by number."""
         given, found = task.properties, dict[str, Any]()
         for number, kind in enumerate(given["resources"]):
@@ -525,7 +534,7 @@ class ResourceChain(ResourceGroup):
                 found[str(number)]["depends_on"] = str(number - 1)
         return found
 
-    def examples(self, task: Task) -> dict[str, Any]:
+    def examples(self, task: ResourceContext) -> dict[str, Any]:
         """Each type once."""
         given = task.properties
         several = () if given["resources"] is UNKNOWN else given["resources"]
@@ -551,7 +560,9 @@ def checked_policy(given: Any, place: str) -> dict[str, Any]:
                 said = {AMAZONS.get(part, part): _seconds(value) for part, value in told.items()}
         elif name not in {ROLLING, BATCH}:
             raise TemplateFault(f"{name} is not built", place, kind="NotSupported")
-        found[BATCH if name == BATCH else ROLLING] = fitted(BATCHES, said, f"{place}.{name}")
+        found[BATCH if name == BATCH else ROLLING] = coerce_property(
+            BATCHES, said, f"{place}.{name}"
+        )
     return found
 
 
@@ -589,7 +600,7 @@ def outputs_in(text: str) -> set[str]:
 
 
 FILE = File()
-KINDS: dict[str, Kind] = {
+KINDS: dict[str, ResourceType] = {
     "OS::Heat::Stack": Stack(),
     "OS::Heat::ResourceGroup": ResourceGroup(),
     "OS::Heat::ResourceChain": ResourceChain(),

@@ -12,7 +12,7 @@ from stackd.resources.base import (
     REPLACE,
     UNSUPPORTED,
     Property,
-    Task,
+    ResourceContext,
     not_built,
     replacing,
     texts,
@@ -75,15 +75,15 @@ class NetworkKind(ApiKind):
                 raise TemplateFault(f"Cannot define {' and '.join(said)} at the same time", place)
         return found
 
-    async def ask(self, task: Task, method: str, target: str, body: Any = None) -> Any:
+    async def ask(self, task: ResourceContext, method: str, target: str, body: Any = None) -> Any:
         """What it has made for another project is an administrator's."""
         return await task.ask(method, target, body, as_admin=self.for_admins or _is_lent(task))
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """With whatever else its user wants to say to that API."""
         return await super().body(task, properties) | dict(properties.get("value_specs") or {})
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """With tags, which have a path of their own."""
         made = await super().create(task)
         if task.properties.get("tags"):
@@ -92,7 +92,7 @@ class NetworkKind(ApiKind):
             )
         return made
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """What its template does not say any more goes back to nothing."""
         cleared = {
             name: self.empty[name]
@@ -107,15 +107,15 @@ class NetworkKind(ApiKind):
                 task, "PUT", f"{self.path}/{task.id}/tags", {"tags": changed["tags"] or []}
             )
 
-    async def network(self, task: Task, name: Any) -> str:
+    async def network(self, task: ResourceContext, name: Any) -> str:
         """The id of a network by id or name."""
         return await task.find(f"{BASE}/networks", "networks", name)
 
-    async def subnet(self, task: Task, name: Any) -> str:
+    async def subnet(self, task: ResourceContext, name: Any) -> str:
         """The id of a subnet by id or name."""
         return await task.find(f"{BASE}/subnets", "subnets", name)
 
-    async def address(self, task: Task, one: Mapping[str, Any]) -> dict[str, Any]:
+    async def address(self, task: ResourceContext, one: Mapping[str, Any]) -> dict[str, Any]:
         """A fixed address, with its subnet by id."""
         wanted = {"ip_address": one["ip_address"]} if one.get("ip_address") else {}
         if subnet := one.get("subnet") or one.get("subnet_id"):
@@ -123,14 +123,14 @@ class NetworkKind(ApiKind):
         return wanted
 
 
-def _is_lent(task: Task) -> bool:
+def _is_lent(task: ResourceContext) -> bool:
     return task.properties.get("tenant_id") not in {None, "", task.stack["project_id"]}
 
 
 class SharedKind(NetworkKind):
     """What all projects may see. That, and a place outside, is for administrators to say."""
 
-    async def ask(self, task: Task, method: str, target: str, body: Any = None) -> Any:
+    async def ask(self, task: ResourceContext, method: str, target: str, body: Any = None) -> Any:
         """See the base."""
         given = (body or {}).get(self.singular, {})
         known = {"shared", "is_default"} & given.keys()
@@ -235,7 +235,7 @@ class Subnet(NetworkKind):
             given = {**given, "gateway_ip": ""}
         return super().checked(given, place)
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Its network by name as well; `gateway_ip: null` or "" is none at all."""
         found = await super().body(task, properties)
         network = found.pop("network", None) or found.pop("network_id", None)
@@ -315,7 +315,7 @@ class Port(NetworkKind):
         is_new = after["replacement_policy"] == ALWAYS
         return super().change(before, after) | ({"replacement_policy": REPLACE} if is_new else {})
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Networks, subnets and groups by name as well."""
         found = await super().body(task, properties)
         if network := found.pop("network", None) or found.pop("network_id", None):
@@ -328,7 +328,7 @@ class Port(NetworkKind):
             found["security_groups"] = [await group(task, one) for one in found["security_groups"]]
         return found
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """With all that is known of its network and subnets."""
         found = await super().tell(task)
         names = [one["subnet_id"] for one in found["fixed_ips"]]
@@ -336,7 +336,7 @@ class Port(NetworkKind):
         network = (await task.ask("GET", f"{BASE}/networks/{found['network_id']}"))["network"]
         return {**found, "network": network, "subnets": [one["subnet"] for one in subnets]}
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """A port's server may own it by now: what it has is left alone. Without groups of its template it has the project's default one."""
         if "security_groups" in changed and changed["security_groups"] is None:
             changed = {**changed, "security_groups": ["default"]}
@@ -353,7 +353,7 @@ class Port(NetworkKind):
         )
 
 
-async def group(task: Task, name: Any) -> str:
+async def group(task: ResourceContext, name: Any) -> str:
     """The id of a security group by id or name."""
     return await task.find(f"{BASE}/security-groups", "security_groups", name)
 
@@ -379,13 +379,13 @@ class SecurityGroup(NetworkKind):
         "stateful": FLAG,
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """The group, then its rules in place of those that every group begins with, where they say otherwise."""
         made = await super().create(task)
         await self._put_rules(task, made, task.properties["rules"])
         return made
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """New rules take the place of old ones."""
         await super().update(task, changed)
         if "rules" in changed:
@@ -394,7 +394,9 @@ class SecurityGroup(NetworkKind):
                 rules += [{"direction": "egress", "ethertype": one} for one in ("IPv4", "IPv6")]
             await self._put_rules(task, task.id, rules)
 
-    async def _put_rules(self, task: Task, name: str, rules: list[dict[str, Any]]) -> None:
+    async def _put_rules(
+        self, task: ResourceContext, name: str, rules: list[dict[str, Any]]
+    ) -> None:
         """All that lets traffic in is what the template says; of what lets it out, only if that says anything."""
         path = f"{BASE}/security-group-rules"
         held = (await task.ask("GET", f"{path}?security_group_id={name}"))["security_group_rules"]
@@ -425,7 +427,7 @@ class SecurityGroupRule(NetworkKind):
         "remote_group": Property(change=REPLACE, refers="security_group"),
     }
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Groups by name as well."""
         found = await super().body(task, properties)
         found["protocol"] = found.get("protocol") or None

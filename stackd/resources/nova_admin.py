@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, ClassVar
 
-from stackd.resources.base import IN_PLACE, REPLACE, Property, Task
+from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext
 from stackd.resources.identity import PROJECTS
 from stackd.resources.rest_resource import ApiKind
 from stackd.resources.server import BASE
@@ -39,7 +39,7 @@ class Flavor(ApiKind):
         ),
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """With what it asks of hosts, for all projects or for some; one that is not public is the stack's own project's."""
         made = await super().create(task)
         given = task.properties
@@ -47,11 +47,11 @@ class Flavor(ApiKind):
         await self._give(task, made)
         return made
 
-    async def _projects(self, task: Task, given: Mapping[str, Any]) -> set[str]:
+    async def _projects(self, task: ResourceContext, given: Mapping[str, Any]) -> set[str]:
         names = given["tenants"] or ([] if given["is_public"] else [task.stack["project_id"]])
         return {await task.find(PROJECTS, "projects", one, as_admin=True) for one in names}
 
-    async def _give(self, task: Task, flavor_id: str) -> None:
+    async def _give(self, task: ResourceContext, flavor_id: str) -> None:
         """These projects have it, and of those that it was given to before no other."""
         now = await self._projects(task, task.properties)
         before = set(task.data.get("projects", ()))
@@ -61,7 +61,7 @@ class Flavor(ApiKind):
                 await self.ask(task, "POST", f"{self.path}/{flavor_id}/action", body)
         task.data["projects"] = sorted(now)
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """What it asks of hosts can change, and who has it."""
         path = f"{self.path}/{task.id}/os-extra_specs"
         await self.specify(task, path, task.properties["extra_specs"])
@@ -83,7 +83,7 @@ class HostAggregate(ApiKind):
         "metadata": Property("map", default={}, change=IN_PLACE),
     }
 
-    async def _become(self, task: Task, name: str, wanted: Mapping[str, Any]) -> None:
+    async def _become(self, task: ResourceContext, name: str, wanted: Mapping[str, Any]) -> None:
         """It has these hosts and this metadata, and nothing that it was given before."""
 
         async def act(**action: Any) -> None:
@@ -99,18 +99,18 @@ class HostAggregate(ApiKind):
             await act(set_metadata={"metadata": metadata})
         task.data |= {"hosts": after, "metadata": list(texts)}
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """With its hosts."""
         made = await super().create(task)
         await self._become(task, made, task.properties)
         return made
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """The same."""
         await super().update(task, changed)
         await self._become(task, task.id, task.properties)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """While hosts are in it, it stays."""
         await self._become(task, task.id, {"hosts": (), "metadata": {}})
         await super().remove(task)

@@ -8,7 +8,7 @@ from typing import Any, ClassVar
 
 from core.errors import NotFound
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, REPLACE, Property, Task, not_built
+from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, not_built
 from stackd.resources.identity import PROJECTS
 from stackd.resources.rest_resource import ApiKind
 
@@ -34,7 +34,7 @@ class Quota(ApiKind):
             raise TemplateFault("it needs a limit", place)
         return found
 
-    async def _limit(self, task: Task, name: str) -> None:
+    async def _limit(self, task: ResourceContext, name: str) -> None:
         """Forget what was, and set these."""
         path = f"{self.path}/{name}"
         with contextlib.suppress(NotFound):  # it had none of its own
@@ -43,18 +43,18 @@ class Quota(ApiKind):
         del given["project"]
         await self.ask(task, "PUT", path, {self.singular: given})
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """They are known by their project."""
         name = await task.find(PROJECTS, "projects", task.properties["project"], as_admin=True)
         await self._limit(task, name)
         return name
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """The same."""
         del changed
         await self._limit(task, task.id)
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """At once."""
         del task
         return True

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any
 
 from core.errors import Refused
-from stackd.resources.base import ID, Kind, Property, Task, is_empty
+from stackd.resources.base import ID, Property, ResourceContext, ResourceType, is_empty
 from stackd.resources.registry import is_same_type, kind_of
 from stackd.template.functions import has_unknown
 
@@ -39,7 +39,7 @@ def has_references(schemas: Mapping[str, Property]) -> bool:
 class _Resolver:
     """Converter of property values to a canonical form with IDs and without aliases."""
 
-    def __init__(self, task: Task, recorded: Mapping[str, str]) -> None:
+    def __init__(self, task: ResourceContext, recorded: Mapping[str, str]) -> None:
         self._task, self._recorded = task, recorded
         self.resolved: dict[str, str] = {}
         self.literal_ids: set[str] = set()
@@ -82,7 +82,7 @@ class _Resolver:
         return self.resolved[key]
 
 
-async def record(task: Task, kind: Kind) -> None:
+async def record(task: ResourceContext, kind: ResourceType) -> None:
     """Store in `task.data` the IDs behind the names in `task.properties`.
 
     An earlier name stays recorded while the resource refers to its object, because a rollback
@@ -101,7 +101,9 @@ async def record(task: Task, kind: Kind) -> None:
             task.data[RESOLVED] = resolved
 
 
-async def unchanged(task: Task, target: str, requested: Mapping[str, Any]) -> dict[str, Any]:
+async def unchanged(
+    task: ResourceContext, target: str, requested: Mapping[str, Any]
+) -> dict[str, Any]:
     """Return the `requested` properties that are only spelled differently from the stored ones.
 
     Args:

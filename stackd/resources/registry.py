@@ -32,15 +32,22 @@ from stackd.resources import (
     volume,
     wait_conditions,
 )
-from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED, Kind, Property, Task
+from stackd.resources.base import (
+    IN_PLACE,
+    REPLACE,
+    UNSUPPORTED,
+    Property,
+    ResourceContext,
+    ResourceType,
+)
 from stackd.resources.rest_resource import ApiKind
 from stackd.restore import HELD, is_owed
-from stackd.template.definition import CONSOLES, Design
+from stackd.template.definition import CONSOLES, ResolvedTemplate
 from stackd.template.environment import is_template
 from stackd.template.functions import NOTHING, UNKNOWN, attributes_in, has_unknown
 from stackd.template.hot import nearest, section
 
-KINDS: Mapping[str, Kind] = {
+KINDS: Mapping[str, ResourceType] = {
     **alarm.KINDS,
     **amazon_compute.KINDS,
     **amazon_network.KINDS,
@@ -63,31 +70,33 @@ KINDS: Mapping[str, Kind] = {
 }
 
 
-class External(Kind):
+class External(ResourceType):
     """What another type's resource stands for although nobody here has made it: it is looked at, and nothing else."""
 
     properties: ClassVar = {"id": Property(required=True, change=REPLACE)}
 
-    def _other(self, task: Task) -> Kind:
+    def _other(self, task: ResourceContext) -> ResourceType:
         return KINDS[task.properties["kind"]]
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """It must be there."""
         name = str(task.properties["id"])
-        found = Task(task.service, task.stack, {**task.row, "physical_id": name}, task.properties)
+        found = ResourceContext(
+            task.service, task.stack, {**task.row, "physical_id": name}, task.properties
+        )
         await self._other(task).live(found)
         return name
 
-    async def act(self, task: Task, action: str) -> None:
+    async def act(self, task: ResourceContext, action: str) -> None:
         """It is still there, when that is asked."""
         if action == CHECK:
             await self.create(task)
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """What its own type tells."""
         kind = self._other(task)
         usual = {name: one.default for name, one in kind.properties.items()}
-        return await kind.tell(Task(task.service, task.stack, task.row, usual))
+        return await kind.tell(ResourceContext(task.service, task.stack, task.row, usual))
 
 
 OUTSIDE, EXTERNAL = "OS::external", External()
@@ -100,7 +109,7 @@ def check_external(target: str, row: Row) -> None:
         raise TemplateFault(text, kind="NotSupported")
 
 
-def properties_of(design: Design, name: str) -> tuple[str, Kind, dict[str, Any]]:
+def properties_of(design: ResolvedTemplate, name: str) -> tuple[str, ResourceType, dict[str, Any]]:
     """What a resource really is, and its properties as far as they are known: who previews and who does it ask here. Raises TemplateFault."""
     definition, place = design.resources[name], f"resources.{name}"
     target = design.environment.type_of(name, definition.type)
@@ -142,7 +151,7 @@ def properties_of(design: Design, name: str) -> tuple[str, Kind, dict[str, Any]]
     return target, kind, found
 
 
-def _given(design: Design, name: str) -> dict[str, Any] | None:
+def _given(design: ResolvedTemplate, name: str) -> dict[str, Any] | None:
     """A resource's properties without functions; None when not even their names are known. Raises TemplateFault, for a parameter that is none in Heat's own words."""
     found, place = {}, f"resources.{name}.properties"
     given = design.resources[name].properties
@@ -161,7 +170,7 @@ def _given(design: Design, name: str) -> dict[str, Any] | None:
 
 
 def check(
-    design: Design, borne: Collection[str] = (), *, is_within: bool = False
+    design: ResolvedTemplate, borne: Collection[str] = (), *, is_within: bool = False
 ) -> dict[str, str]:
     """Raise TemplateFault for what is wrong in any resource's properties, and for attributes that nobody tells.
 
@@ -190,7 +199,7 @@ def check(
     return found
 
 
-def _asked(design: Design) -> Iterator[tuple[str, str, str]]:
+def _asked(design: ResolvedTemplate) -> Iterator[tuple[str, str, str]]:
     """Places with the resources and attributes that they ask for; not what conditions leave out, nor what `OS::Heat::None` is given."""
     places: dict[str, Any] = {
         f"resources.{name}": one.properties
@@ -208,7 +217,7 @@ def _asked(design: Design) -> Iterator[tuple[str, str, str]]:
 
 
 def _check_attribute(
-    design: Design,
+    design: ResolvedTemplate,
     name: str,
     target: str,
     attribute: str,
@@ -228,7 +237,7 @@ def _check_attribute(
         raise TemplateFault(text, place, kind="InvalidTemplateAttribute")
 
 
-def fate(
+def plan_update(
     row: Row, target: str, after: Mapping[str, Any], live: Mapping[str, Any], said: Row
 ) -> tuple[bool, dict[str, str]]:
     """Whether a resource stays the same one, and which properties change: who previews and who does it ask here. Pure.
@@ -297,7 +306,7 @@ def is_broken(row: Row) -> bool:
     return not (is_stack or is_unjudged) or bool(row["data"].get("marked"))
 
 
-def kind_of(name: str, place: str) -> Kind:
+def kind_of(name: str, place: str) -> ResourceType:
     """A type by its name, which may be that of a template. Raises TemplateFault."""
     if name in KINDS:
         return KINDS[name]

@@ -9,7 +9,7 @@ from urllib.parse import quote
 from core.errors import Conflict, NotFound, Refused
 from core.sql.rows import Row
 from stackd.db.stacks import CHECK
-from stackd.resources.base import IN_PLACE, Kind, Task
+from stackd.resources.base import IN_PLACE, ResourceContext, ResourceType
 
 
 def told(*names: str) -> dict[str, str]:
@@ -17,7 +17,7 @@ def told(*names: str) -> dict[str, str]:
     return dict.fromkeys(names, "as its service shows it")
 
 
-class ApiKind(Kind):
+class ApiKind(ResourceType):
     """`path` is where they are made, `singular` the key of a body, `names` those of properties whose attribute is called otherwise.
 
     `busy` and `failed` are statuses of things that take time.
@@ -34,11 +34,11 @@ class ApiKind(Kind):
     version: ClassVar[str] = ""  # of its API, from which all that it is made of is heeded
     told_as: ClassVar[Mapping[str, str]] = {}  # attributes that Heat calls otherwise
 
-    async def ask(self, task: Task, method: str, target: str, body: Any = None) -> Any:
+    async def ask(self, task: ResourceContext, method: str, target: str, body: Any = None) -> Any:
         """One request of its service, with the rights that it needs. See `Task.ask`."""
         return await task.ask(method, target, body, version=self.version, as_admin=self.for_admins)
 
-    async def specify(self, task: Task, path: str, specs: Mapping[str, Any]) -> None:
+    async def specify(self, task: ResourceContext, path: str, specs: Mapping[str, Any]) -> None:
         """Make these the extra specs that are kept at a path, as texts, and no others."""
         held = (await self.ask(task, "GET", path))["extra_specs"]
         for name in held.keys() - specs.keys():
@@ -47,7 +47,7 @@ class ApiKind(Kind):
             body = {"extra_specs": {name: str(one) for name, one in specs.items()}}
             await self.ask(task, "POST", path, body)
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """The attributes for these properties."""
         del task
         return {
@@ -56,7 +56,7 @@ class ApiKind(Kind):
             if value is not None and name not in self.left_out
         }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Post it."""
         body = await self.body(task, task.properties)
         if "name" in self.properties:
@@ -64,19 +64,19 @@ class ApiKind(Kind):
         made = await self.ask(task, "POST", self.path, {self.singular: body})
         return str(made[self.singular]["id"])
 
-    async def adopt(self, task: Task) -> str:
+    async def adopt(self, task: ResourceContext) -> str:
         """If its service shows it to this stack's project."""
         await self.check(task)
         return task.id
 
-    async def seen(self, task: Task) -> dict[str, Any]:
+    async def seen(self, task: ResourceContext) -> dict[str, Any]:
         """As its service shows it. Raises NotFound."""
         found: dict[str, Any] = (await self.ask(task, "GET", f"{self.path}/{task.id}"))[
             self.singular
         ]
         return found
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """Not while its status says that something is being done with it."""
         if not self.busy:
             return True
@@ -90,7 +90,7 @@ class ApiKind(Kind):
         fault = seen.get("fault") or {}
         return str(fault.get("message") or f"it is in status {seen['status']}")
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """Texts, numbers and flags that its template has set and that can be set again."""
         seen, found = await self.seen(task), dict[str, Any]()
         for name, one in self.properties.items():
@@ -100,18 +100,18 @@ class ApiKind(Kind):
                 found[name] = now
         return found
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Put what has changed."""
         if body := await self.body(task, changed):
             await self.ask(task, self.method, f"{self.path}/{task.id}", {self.singular: body})
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Delete it. Raises Conflict while something is being done with it that must end first."""
         if self.held and (status := (await self.seen(task))["status"]) in self.held:
             raise Conflict("Busy", f"it is in status {status}")
         await self.ask(task, "DELETE", f"{self.path}/{task.id}")
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """Its service does not find it any more."""
         try:
             await self.seen(task)
@@ -119,12 +119,12 @@ class ApiKind(Kind):
             return True
         return False
 
-    async def act(self, task: Task, action: str) -> None:
+    async def act(self, task: ResourceContext, action: str) -> None:
         """It is well if its service shows it, and no failure of it."""
         if action == CHECK:
             await self.check(task)
 
-    async def check(self, task: Task) -> None:
+    async def check(self, task: ResourceContext) -> None:
         """Raise Refused when it has gone or failed."""
         seen = await self.seen(task)
         if self.failed and seen["status"] in self.failed:
@@ -137,7 +137,7 @@ class ApiKind(Kind):
         shown = super().foretold(told.get("show", {}), after, names)
         return {**super().foretold(told, after, names), "show": shown}
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """What its service shows; `show` is all of it."""
         seen = await self.seen(task)
         renamed = {name: seen.get(other) for name, other in self.told_as.items()}

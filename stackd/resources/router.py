@@ -8,7 +8,15 @@ from urllib.parse import quote
 
 from core.errors import NotFound
 from stackd.resources.amazon_network import outer_network
-from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED, Property, Task, not_built, texts
+from stackd.resources.base import (
+    IN_PLACE,
+    REPLACE,
+    UNSUPPORTED,
+    Property,
+    ResourceContext,
+    not_built,
+    texts,
+)
 from stackd.resources.network import (
     BASE,
     FIXED_ZONE_HINTS,
@@ -47,7 +55,7 @@ class Router(NetworkKind):
         "ha": Property("boolean", change=REPLACE),
     }
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Its outer network and subnets by name as well."""
         found = await super().body(task, properties)
         gateway = dict(found.get("external_gateway_info") or {})
@@ -75,7 +83,7 @@ class RouterInterface(NetworkKind):
         "port_id": Property(change=REPLACE, refers="port", alias_of="port"),
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Give the router a leg."""
         given = task.properties
         router = await task.find(
@@ -89,13 +97,13 @@ class RouterInterface(NetworkKind):
         task.data |= {"router": router, "leg": leg}
         return f"{router}:{next(iter(leg))}={next(iter(leg.values()))}"
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Take it away."""
         if "router" in task.data:
             path = f"{BASE}/routers/{task.data['router']}/remove_router_interface"
             await task.ask("PUT", path, task.data["leg"])
 
-    async def check(self, task: Task) -> None:
+    async def check(self, task: ResourceContext) -> None:
         """The router has the leg."""
         (name, value), router = next(iter(task.data["leg"].items())), task.data["router"]
         legs = (await task.ask("GET", f"{BASE}/ports?device_id={router}"))["ports"]
@@ -105,17 +113,17 @@ class RouterInterface(NetworkKind):
         if value not in held:
             raise NotFound("NotFound", f"the router has no leg with {name} {value}")
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """Whether it is there."""
         await self.check(task)
         return {}
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """As soon as it was taken away."""
         del task
         return True
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Nothing."""
         del task
         return {}
@@ -130,19 +138,19 @@ class ExtraRouteSet(NetworkKind):
         "routes": Property("list", default=[], change=IN_PLACE, parts=ROUTE),
     }
 
-    async def _tell(self, task: Task, verb: str, routes: list[Any]) -> None:
+    async def _tell(self, task: ResourceContext, verb: str, routes: list[Any]) -> None:
         if routes:
             path = f"{self.path}/{task.data['router']}/{verb}_extraroutes"
             await task.ask("PUT", path, {"router": {"routes": routes}})
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Give them to the router."""
         router = await task.find(self.path, "routers", task.properties["router"])
         task.data |= {"router": router, "routes": task.properties["routes"]}
         await self._tell(task, "add", task.properties["routes"])
         return router
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Take those that its template does not have any more, and give the new ones."""
         del changed
         before, after = task.data["routes"], task.properties["routes"]
@@ -150,23 +158,23 @@ class ExtraRouteSet(NetworkKind):
         await self._tell(task, "add", [one for one in after if one not in before])
         task.data["routes"] = after
 
-    async def check(self, task: Task) -> None:
+    async def check(self, task: ResourceContext) -> None:
         """The router has them."""
         now = (await self.seen(task))["routes"]
         for one in task.data["routes"]:
             if one not in now:
                 raise NotFound("NotFound", f"the router has no route to {one['destination']}")
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """Whether they are there."""
         await self.check(task)
         return {}
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Take them."""
         await self._tell(task, "remove", task.data["routes"])
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """As soon as they were taken."""
         del task
         return True
@@ -197,7 +205,7 @@ class RouterGateway(NetworkKind):
         "network_id": Property(change=REPLACE, refers="network", alias_of="network"),
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Give the router its gateway."""
         given = task.properties
         router = await task.find(f"{BASE}/routers", "routers", given["router_id"])
@@ -207,32 +215,32 @@ class RouterGateway(NetworkKind):
         task.data |= {"router": router, "network": outer}
         return f"{router}:{outer}"
 
-    async def _has(self, task: Task) -> bool:
+    async def _has(self, task: ResourceContext) -> bool:
         seen = (await task.ask("GET", f"{self.path}/{task.data['router']}"))["router"]
         return bool((seen["external_gateway_info"] or {}).get("network_id") == task.data["network"])
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Take it away, if it is still the one."""
         if await self._has(task):
             body: dict[str, Any] = {"router": {"external_gateway_info": {}}}
             await task.ask("PUT", f"{self.path}/{task.data['router']}", body)
 
-    async def check(self, task: Task) -> None:
+    async def check(self, task: ResourceContext) -> None:
         """The router has this gateway."""
         if not await self._has(task):
             raise NotFound("NotFound", "the router has another gateway, or none")
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """Whether it is there."""
         await self.check(task)
         return {}
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """As soon as it was taken away."""
         del task
         return True
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Nothing."""
         del task
         return {}
@@ -265,7 +273,7 @@ class FloatingIP(NetworkKind):
         "dns_domain": Property(change=UNSUPPORTED),
     }
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Its network by name as well."""
         found = await super().body(task, properties)
         if network := found.pop("floating_network", None) or found.pop("floating_network_id", None):
@@ -286,38 +294,38 @@ class FloatingIPAssociation(NetworkKind):
         "fixed_ip_address": TEXT,
     }
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Point it elsewhere."""
         del changed
         await self.create(task)
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Point the address at the port."""
         where = {name: task.properties[name] for name in ("port_id", "fixed_ip_address")}
         body = {"floatingip": {name: one for name, one in where.items() if one}}
         await task.ask("PUT", f"{self.path}/{task.properties['floatingip_id']}", body)
         return str(task.properties["floatingip_id"])
 
-    def port(self, task: Task) -> Any:
+    def port(self, task: ResourceContext) -> Any:
         """Where it leads."""
         return task.properties["port_id"]
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Point it nowhere, if it still leads there."""
         seen = await self.seen(task)
         if seen["port_id"] == self.port(task):
             await task.ask("PUT", f"{self.path}/{task.id}", {"floatingip": {"port_id": None}})
 
-    async def check(self, task: Task) -> None:
+    async def check(self, task: ResourceContext) -> None:
         """The address leads there."""
         if (await self.seen(task))["port_id"] != self.port(task):
             raise NotFound("NotFound", "the address leads elsewhere")
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """Where it leads."""
         return {"port_id": (await self.seen(task))["port_id"]}
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """As soon as it was pointed elsewhere."""
         del task
         return True
@@ -337,10 +345,10 @@ class PortForward(NetworkKind):
         "protocol": Property(required=True, allowed=("tcp", "udp"), change=IN_PLACE),
     }
 
-    def _top(self, task: Task) -> str:
+    def _top(self, task: ResourceContext) -> str:
         return f"{self.path}/{task.data['address']}/port_forwardings"
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """All of it; without a number inside, that is the one outside."""
         port = await task.find(f"{BASE}/ports", "ports", properties["internal_port"])
         same = ("internal_ip_address", "external_port", "protocol")
@@ -348,29 +356,29 @@ class PortForward(NetworkKind):
         found = {name: properties[name] for name in same}
         return {self.singular: {**found, "internal_port_id": port, "internal_port": number}}
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Below its address."""
         task.data["address"] = quote(task.properties["floating_ip"], safe="")
         made = await task.ask("POST", self._top(task), await self.body(task, task.properties))
         return str(made[self.singular]["id"])
 
-    async def seen(self, task: Task) -> dict[str, Any]:
+    async def seen(self, task: ResourceContext) -> dict[str, Any]:
         """See the base."""
         return dict((await task.ask("GET", f"{self._top(task)}/{task.id}"))[self.singular])
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """Whether it is there."""
         await self.seen(task)
         return {}
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Put it anew."""
         del changed
         await task.ask(
             "PUT", f"{self._top(task)}/{task.id}", await self.body(task, task.properties)
         )
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Delete it."""
         await task.ask("DELETE", f"{self._top(task)}/{task.id}")
 
@@ -383,7 +391,7 @@ class ServerFloatingIP(FloatingIP):
     told_as: ClassVar = {"ip": "floating_ip_address", "pool": "floating_network_id"}
     attributes: ClassVar = {"ip": "the address", "pool": "its network"}
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """A pool is an outer network; without one, the cloud's first."""
         pool = properties["pool"] or await outer_network(task)
         return {"floating_network_id": await self.network(task, pool)}
@@ -397,7 +405,7 @@ class ServerFloatingIPAssociation(FloatingIPAssociation):
         "server_id": Property(required=True, change=IN_PLACE),
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Point the address there."""
         given = task.properties
         ports = (await task.ask("GET", f"{BASE}/ports?device_id={given['server_id']}"))["ports"]
@@ -409,7 +417,7 @@ class ServerFloatingIPAssociation(FloatingIPAssociation):
         task.data["port"] = port
         return found
 
-    def port(self, task: Task) -> Any:
+    def port(self, task: ResourceContext) -> Any:
         """Where it leads."""
         return task.data.get("port")
 

@@ -16,7 +16,7 @@ from core.sql.rows import Row
 from stackd import abandon_adopt, restore
 from stackd.db import stacks
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, REPLACE, Kind, Property, Task
+from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
 from stackd.resources.nested import BATCHES, GROUP_MAX, ROLLING, ResourceGroup
 from stackd.resources.wait_conditions import Handle
 from stackd.template.functions import UNKNOWN
@@ -62,29 +62,29 @@ class AutoScalingGroup(ResourceGroup):
             raise TemplateFault("DesiredCapacity must be between MinSize and MaxSize", place)
         return found
 
-    def size(self, task: Task) -> int:
+    def size(self, task: ResourceContext) -> int:
         """How many there are to be."""
         given = task.properties
         wanted = task.data.get("size", given["desired_capacity"])
         return int(max(given["min_size"], min(given["max_size"], wanted or 0)))
 
-    def policy(self, task: Task) -> Mapping[str, Any]:
+    def policy(self, task: ResourceContext) -> Mapping[str, Any]:
         """Its property counts."""
         given = task.properties.get("rolling_updates")
         return super().policy(task) if given is None else {ROLLING: given}
 
-    def members(self, task: Task) -> tuple[int, Mapping[str, Any], str, set[str]]:
+    def members(self, task: ResourceContext) -> tuple[int, Mapping[str, Any], str, set[str]]:
         """As a group of like resources; the oldest stay longest."""
         definition = task.data.get(MEMBER_DEFINITION) or task.properties["resource"]
         return self.size(task), definition, "%index%", set()
 
-    def resources(self, task: Task) -> dict[str, Any]:
+    def resources(self, task: ResourceContext) -> dict[str, Any]:
         """Return the member definitions by name. Pinned members keep their definition."""
         pinned = task.data.get(PINNED, {})
         members = super().resources(task)
         return {name: pinned.get(name, definition) for name, definition in members.items()}
 
-    async def plan(self, task: Task) -> None:
+    async def plan(self, task: ResourceContext) -> None:
         """A size that could not be reached is given up."""
         before = task.data.pop("before", None)
         if task.row["status"] == stacks.FAILED and before is not None:
@@ -94,7 +94,7 @@ class AutoScalingGroup(ResourceGroup):
             task.data[PINNED] = {name: pinned[name] for name in pinned.keys() & names}
         await super().plan(task)
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """With its size."""
         found = await super().tell(task)
         return {**found, "current_size": len(found["refs"])}
@@ -114,7 +114,7 @@ class ScalingPolicy(Handle):
     }
     attributes: ClassVar = {"alarm_url": "where to ask for it", "signal_url": "the same"}
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Where it hears."""
         return dict.fromkeys(("alarm_url", "signal_url"), self.url(task))
 
@@ -125,14 +125,14 @@ class ScalingPolicy(Handle):
             raise Refused("NoAction", f"there is nothing to do for an alarm in state {state[:40]}")
         return data, "alarm state changed"
 
-    async def follow(self, db: Connection, task: Task) -> None:
+    async def follow(self, db: Connection, task: ResourceContext) -> None:
         """Change the group's size, unless it has just been changed."""
         row, owner = await _group(db, task)
         service, given = task.service, task.properties
         since_s = (service.now_us() - row["data"].get("scaled_us", 0)) / 1e6
         if since_s < max(given["cooldown"] or 0, row["properties"]["cooldown"] or 0):
             return
-        group = Task(service, owner, row, row["properties"])
+        group = ResourceContext(service, owner, row, row["properties"])
         reached = group.data.pop("before", None)
         if row["status"] == stacks.FAILED and reached is not None:
             group.data["size"] = reached
@@ -161,15 +161,15 @@ class ScalingPolicy(Handle):
                 if one["physical_id"] == inside:
                     again = {"action": stacks.UPDATE, "status": stacks.IN_PROGRESS}
                     await rows.update(db, stacks.RESOURCES, one["id"], again)
-        await stacks.go_on(db, service, owner)
+        await stacks.enqueue(db, service, owner)
 
 
-async def _group(db: Connection, task: Task) -> tuple[Row, Row]:
+async def _group(db: Connection, task: ResourceContext) -> tuple[Row, Row]:
     """The resource that a policy scales, and its stack, which rests. Raises NotFound, Refused."""
     name = task.properties["auto_scaling_group_id"]
     found = [
         row
-        for row in await rows.among(db, stacks.RESOURCES, "physical_id", [name], "created_us")
+        for row in await rows.filter_in(db, stacks.RESOURCES, "physical_id", [name], "created_us")
         if row["kind"] in {"OS::Heat::AutoScalingGroup", AMAZON_GROUP} and not row["replaced"]
     ]
     owner = await stacks.get(db, found[0]["stack_id"]) if found else None
@@ -217,7 +217,7 @@ def adjusted(size: int, given: Mapping[str, Any]) -> int:
 
 
 GROUP = AutoScalingGroup()
-KINDS: dict[str, Kind] = {
+KINDS: dict[str, ResourceType] = {
     "OS::Heat::AutoScalingGroup": GROUP,
     "OS::Heat::ScalingPolicy": ScalingPolicy(),
 }

@@ -28,7 +28,7 @@ from stackd.resources.base import (
     REPLACE,
     UNSUPPORTED,
     Property,
-    Task,
+    ResourceContext,
     not_built,
     texts,
 )
@@ -73,7 +73,7 @@ DISK = {
 }
 
 
-class Place(NamedTuple):
+class NetworkSpec(NamedTuple):
     """Where an interface is to be, by ids; what is empty does not matter."""
 
     port: str = ""
@@ -93,10 +93,10 @@ class Place(NamedTuple):
         )
 
 
-async def place_of(task: Task, one: Mapping[str, Any]) -> Place:
+async def place_of(task: ResourceContext, one: Mapping[str, Any]) -> NetworkSpec:
     """One of a server's `networks`, which may name things by their names. Raises NotFound, Refused."""
     if one.get("port"):
-        return Place(await task.find(f"{NETWORKS}/ports", "ports", one["port"]))
+        return NetworkSpec(await task.find(f"{NETWORKS}/ports", "ports", one["port"]))
     name, subnet = one.get("network") or one.get("uuid"), one.get("subnet")
     if not name and not subnet:
         raise Refused("NoNetwork", "an interface needs a port, a network or a subnet")
@@ -107,7 +107,7 @@ async def place_of(task: Task, one: Mapping[str, Any]) -> Place:
     else:
         found = await task.ask("GET", f"{NETWORKS}/subnets/{subnet}")
         network = str(found["subnet"]["network_id"])
-    return Place("", network, subnet or "", str(one.get("fixed_ip") or ""))
+    return NetworkSpec("", network, subnet or "", str(one.get("fixed_ip") or ""))
 
 
 class Server(ApiKind):
@@ -218,7 +218,7 @@ class Server(ApiKind):
             if one is not UNKNOWN
         )
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Ask for it, with everything by id."""
         given = task.properties
         task.data["ports"] = []
@@ -258,7 +258,7 @@ class Server(ApiKind):
             await self._tag(task, made, given["tags"])
         return made
 
-    async def _for_guest(self, task: Task) -> str:
+    async def _for_guest(self, task: ResourceContext) -> str:
         """Its user data in its format, in base64."""
         given = task.properties
         text = await self._user_data(task, given["user_data"]) if given["user_data"] else ""
@@ -268,10 +268,10 @@ class Server(ApiKind):
             text = user_data.with_agent(text, wait_conditions.url(task))
         return _encoded(text)
 
-    async def _tag(self, task: Task, name: str, tags: Sequence[str]) -> None:
+    async def _tag(self, task: ResourceContext, name: str, tags: Sequence[str]) -> None:
         await task.ask("PUT", f"{self.path}/{name}/tags", {"tags": tags}, version=TAGGED)
 
-    async def _interface(self, task: Task, one: Mapping[str, Any]) -> dict[str, Any]:
+    async def _interface(self, task: ResourceContext, one: Mapping[str, Any]) -> dict[str, Any]:
         """An interface for the Compute API. Where it is to be more than on a network it has a port that lives as long as the server."""
         place, tag = await place_of(task, one), {"tag": one["tag"]} if one.get("tag") else {}
         if place.port or place.subnet or one.get("floating_ip") or one.get("port_extra_properties"):
@@ -280,7 +280,7 @@ class Server(ApiKind):
             {"fixed_ip": place.address} if place.address else {}
         )
 
-    async def _port(self, task: Task, place: Place, one: Mapping[str, Any]) -> str:
+    async def _port(self, task: ResourceContext, place: NetworkSpec, one: Mapping[str, Any]) -> str:
         """The port of an interface, which has the outer address that is named beside it."""
         port = place.port or await self._own_port(task, place, one)
         if one.get("floating_ip"):
@@ -288,7 +288,9 @@ class Server(ApiKind):
             await task.ask("PUT", path, {"floatingip": body})
         return port
 
-    async def _own_port(self, task: Task, place: Place, one: Mapping[str, Any]) -> str:
+    async def _own_port(
+        self, task: ResourceContext, place: NetworkSpec, one: Mapping[str, Any]
+    ) -> str:
         """Make a port there, in the server's security groups."""
         address = {"subnet_id": place.subnet, "ip_address": place.address}
         port = await Port().body(task, one.get("port_extra_properties") or {})
@@ -301,13 +303,15 @@ class Server(ApiKind):
         task.data["ports"] = [*task.data.get("ports", []), made]
         return made
 
-    async def _interfaces(self, task: Task) -> list[Row]:
+    async def _interfaces(self, task: ResourceContext) -> list[Row]:
         """Those that it has."""
         path = f"{self.path}/{task.id}/os-interface"
         found: list[Row] = (await task.ask("GET", path))["interfaceAttachments"]
         return found
 
-    async def _plan_interfaces(self, task: Task, wanted: Sequence[Mapping[str, Any]]) -> None:
+    async def _plan_interfaces(
+        self, task: ResourceContext, wanted: Sequence[Mapping[str, Any]]
+    ) -> None:
         """Which ports it is to have: whatever fits stays."""
         held, planned = await self._interfaces(task), []
         places = [await place_of(task, one) for one in wanted]
@@ -321,7 +325,7 @@ class Server(ApiKind):
             for port, place, one in zip(planned, places, wanted, strict=True)
         ]
 
-    async def _has_interfaces(self, task: Task) -> bool:
+    async def _has_interfaces(self, task: ResourceContext) -> bool:
         """Whether it has the ports that it is to have; if not, one step is done towards that."""
         wanted = task.data.get("interfaces")
         if wanted is None:
@@ -340,21 +344,21 @@ class Server(ApiKind):
             return True
         return False
 
-    async def _drop_ports(self, task: Task, wanted: Sequence[str] = ()) -> None:
+    async def _drop_ports(self, task: ResourceContext, wanted: Sequence[str] = ()) -> None:
         """Ports of its own go when it does not have them any more."""
         for one in task.data.get("ports", ()):
             if one not in wanted:
                 with contextlib.suppress(NotFound):
                     await task.ask("DELETE", f"{NETWORKS}/ports/{one}")
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """With its own ports."""
         if not await super().is_gone(task):
             return False
         await self._drop_ports(task)
         return True
 
-    async def _disks(self, task: Task) -> list[dict[str, Any]]:
+    async def _disks(self, task: ResourceContext) -> list[dict[str, Any]]:
         """Block devices in the newer form, whichever the template has."""
         found: list[dict[str, Any]] = []
         for one in task.properties["block_device_mapping"] or ():
@@ -392,7 +396,7 @@ class Server(ApiKind):
             )
         return [{name: one for name, one in disk.items() if one is not None} for disk in found]
 
-    async def _user_data(self, task: Task, given: str) -> str:
+    async def _user_data(self, task: ResourceContext, given: str) -> str:
         """The text itself, or that of the software configuration whose id it is."""
         path = (
             f"/orchestration/v1/{task.stack['project_id']}/software_configs/{quote(given, safe='')}"
@@ -404,7 +408,7 @@ class Server(ApiKind):
         except NotFound:
             return given
 
-    async def gives_room(self, task: Task) -> bool:
+    async def gives_room(self, task: ResourceContext) -> bool:
         """Ports of its template are in one server at a time; one that has failed lets go of nothing until it is removed."""
         named = {one.get("port") for one in task.properties["networks"] or ()} - {None}
         if not named:
@@ -425,7 +429,7 @@ class Server(ApiKind):
                 await task.ask("DELETE", f"{path}/{held[0]}")
         return not held
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """With its new size, if it was given one: after its new image, because a server does one thing at a time."""
         seen = await self.seen(task)
         if seen["status"] == "VERIFY_RESIZE":
@@ -442,11 +446,11 @@ class Server(ApiKind):
             await task.ask("POST", f"{self.path}/{task.id}/action", body)
         return True
 
-    async def _resize(self, task: Task, size: str) -> None:
+    async def _resize(self, task: ResourceContext, size: str) -> None:
         body = {"resize": {"flavorRef": size}}
         await task.ask("POST", f"{self.path}/{task.id}/action", body)
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Its name, metadata, interfaces, image and size."""
         if changed.get("name"):
             await super().update(task, {"name": changed["name"]})
@@ -476,14 +480,14 @@ class Server(ApiKind):
             else:
                 await self._resize(task, size)
 
-    async def read(self, db: Connection, task: Task) -> dict[str, Any]:
+    async def read(self, db: Connection, task: ResourceContext) -> dict[str, Any]:
         """What its agent is to do: see `stackd.resources.deployment`."""
         table = software_deployments.TABLE
         mine = (table.c.server_id == task.id, table.c.project_id == task.stack["project_id"])
-        held = await rows.rows(db, sa.select(table).where(*mine).order_by(table.c.created_us))
+        held = await rows.fetch_all(db, sa.select(table).where(*mine).order_by(table.c.created_us))
         return {**task.row["metadata"], "deployments": await software_deployments.told_of(db, held)}
 
-    async def act(self, task: Task, action: str) -> None:
+    async def act(self, task: ResourceContext, action: str) -> None:
         """It is suspended and resumed if it is not already. Raises Unavailable while it is at something, perhaps of an action that was cancelled."""
         if action == CHECK:
             await self.check(task)
@@ -496,7 +500,7 @@ class Server(ApiKind):
         elif seen["status"] != ACTED[action]:
             await task.ask("POST", f"{self.path}/{task.id}/action", {action.lower(): None})
 
-    async def _snapshot(self, task: Task) -> None:
+    async def _snapshot(self, task: ResourceContext) -> None:
         """Make an image of it; what it boots from is in its volumes otherwise."""
         task.data.pop("snapshot", None)
         if task.properties["image"]:
@@ -505,7 +509,7 @@ class Server(ApiKind):
             held = {"path": IMAGES, "id": await image(task, name), "property": "image"}
             task.data["snapshot"] = {**held, "instead_of": {"image": task.properties["image"]}}
 
-    async def has_acted(self, task: Task, action: str) -> bool:
+    async def has_acted(self, task: ResourceContext, action: str) -> bool:
         """Its status says so, or that of its image."""
         if action == SNAPSHOT:
             held = task.data.get("snapshot")
@@ -525,7 +529,7 @@ class Server(ApiKind):
         more = ("addresses", "first_address") if "networks" in changed else ()
         return super().foretold(told, after, {*changed, *more})
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """With its addresses in the forms that templates use."""
         seen = await self.seen(task)
         held = {one["mac_addr"]: one for one in await self._interfaces(task)}
@@ -554,7 +558,7 @@ class Server(ApiKind):
         }
 
 
-async def launch(task: Task, request: Mapping[str, Any]) -> str:
+async def launch(task: ResourceContext, request: Mapping[str, Any]) -> str:
     """Ask for a server, in a version that has all that is said of it; its id."""
     body = dict(request["server"])
     networks, disks = body.pop("networks", []), body.get("block_device_mapping_v2", ())
@@ -609,7 +613,7 @@ def _encoded(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-async def flavor(task: Task, name: Any) -> str:
+async def flavor(task: ResourceContext, name: Any) -> str:
     """The id of a flavor by id or name."""
     return await task.find(f"{BASE}/flavors", "flavors", name)
 
@@ -627,7 +631,7 @@ class KeyPair(ApiKind):
     }
     attributes: ClassVar = {"public_key": "", "private_key": "if it was made and is kept"}
 
-    async def prepare(self, task: Task) -> None:
+    async def prepare(self, task: ResourceContext) -> None:
         """A new pair, if it was given no key."""
         if not task.properties["public_key"]:
             make, now_s = keypairs.generate, task.service.now_us() // 1_000_000
@@ -637,7 +641,7 @@ class KeyPair(ApiKind):
             pair = await task.service.env.offload(make)
             task.data |= {"public_key": pair.public, "private_key": pair.private}
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Its name is its id."""
         given = task.properties
         public = task.data.pop("public_key", given["public_key"])
@@ -649,18 +653,18 @@ class KeyPair(ApiKind):
         task.data["user_id"] = task.stack["user_id"]
         return str(made["name"])
 
-    async def adopt(self, task: Task) -> str:
+    async def adopt(self, task: ResourceContext) -> str:
         """It is who takes it up that has it, whatever is said of it."""
         task.data["user_id"] = task.stack["user_id"]
         return await super().adopt(task)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Only that of who made it: another keeper of the stack may have one of the same name."""
         if task.data.get("user_id", task.stack["user_id"]) != task.stack["user_id"]:
             raise NotFound("NotFound", "it is another user's")
         await super().remove(task)
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Both halves, as far as they are known."""
         seen = await self.seen(task)
         return {"public_key": seen["public_key"], "private_key": task.data.get("private_key", "")}
@@ -683,7 +687,7 @@ class ServerGroup(ApiKind):
         ),
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """It has one policy, which may have rules."""
         given = task.properties
         if len(given["policies"]) != 1:

@@ -10,7 +10,14 @@ from urllib.parse import quote
 from core.errors import Conflict, NotFound, Refused, Unavailable
 from stackd.db.stacks import CREATE, SNAPSHOT, named
 from stackd.fault import TemplateFault
-from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED, Property, Task, not_built
+from stackd.resources.base import (
+    IN_PLACE,
+    REPLACE,
+    UNSUPPORTED,
+    Property,
+    ResourceContext,
+    not_built,
+)
 from stackd.resources.identity import PROJECTS
 from stackd.resources.rest_resource import ApiKind, told
 
@@ -77,7 +84,7 @@ class Volume(ApiKind):
         del properties
         return True
 
-    async def body(self, task: Task, properties: Mapping[str, Any]) -> dict[str, Any]:
+    async def body(self, task: ResourceContext, properties: Mapping[str, Any]) -> dict[str, Any]:
         """Its image by name as well."""
         found = await super().body(task, properties)
         if "metadata" in found:
@@ -97,7 +104,7 @@ class Volume(ApiKind):
         """Return `backup_id` if `after` omits it."""
         return () if after.get("backup_id") else ("backup_id",)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Start the deletion, unless one is already in progress.
 
         Raises:
@@ -114,7 +121,7 @@ class Volume(ApiKind):
             raise Conflict("Busy", "its snapshots are still being deleted")
         await super().remove(task)
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """A new one can be made read-only once it is there."""
         if not await super().is_ready(task):
             return False
@@ -122,11 +129,11 @@ class Volume(ApiKind):
             await self._protect(task)
         return True
 
-    async def _protect(self, task: Task) -> None:
+    async def _protect(self, task: ResourceContext) -> None:
         body = {"os-update_readonly_flag": {"readonly": bool(task.properties["read_only"])}}
         await task.ask("POST", f"{self.path}/{task.id}/action", body)
 
-    async def _retype(self, task: Task, name: str) -> None:
+    async def _retype(self, task: ResourceContext, name: str) -> None:
         """Its data stays; a type that it has by another name is no other one."""
         kind = await task.find(f"{BASE}/types", "volume_types", name)
         wanted = (await task.ask("GET", f"{BASE}/types/{kind}"))["volume_type"]["name"]
@@ -134,7 +141,7 @@ class Volume(ApiKind):
             body = {"os-retype": {"new_type": wanted, "migration_policy": "never"}}
             await task.ask("POST", f"{self.path}/{task.id}/action", body)
 
-    async def act(self, task: Task, action: str) -> None:
+    async def act(self, task: ResourceContext, action: str) -> None:
         """A backup of it, attached or not. Raises Unavailable while another is being made."""
         if action != SNAPSHOT:
             await super().act(task, action)
@@ -149,7 +156,7 @@ class Volume(ApiKind):
         held["instead_of"] = {name: task.properties[name] for name in sources}
         task.data["snapshot"] = {**held, "size": seen["size"]}
 
-    async def has_acted(self, task: Task, action: str) -> bool:
+    async def has_acted(self, task: ResourceContext, action: str) -> bool:
         """When the backup is there."""
         if action != SNAPSHOT:
             return await super().has_acted(task, action)
@@ -159,7 +166,7 @@ class Volume(ApiKind):
             raise Refused("Failed", str(seen.get("fail_reason") or "its backup has failed"))
         return bool(seen["status"] == "available")
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """Its size, its type and whether it can be written have actions of their own."""
         if changed.get("size"):
             body = {"os-extend": {"new_size": changed["size"]}}
@@ -183,10 +190,10 @@ class VolumeAttachment(ApiKind):
         "mountpoint": Property(change=REPLACE),
     }
 
-    def _path(self, task: Task) -> str:
+    def _path(self, task: ResourceContext) -> str:
         return f"{SERVERS}/{task.properties['instance_uuid']}/os-volume_attachments"
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """Ask the server's own service."""
         body = {"volumeId": task.properties["volume_id"]}
         if task.properties["mountpoint"]:
@@ -195,13 +202,13 @@ class VolumeAttachment(ApiKind):
         made = await task.ask("POST", self._path(task), {"volumeAttachment": body}, version=SHARES)
         return str(made["volumeAttachment"]["id"])
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """The volume is in use, by this server."""
         seen = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
         servers = {one["server_id"] for one in seen["volume"]["attachments"]}
         return seen["volume"]["status"] == "in-use" and task.properties["instance_uuid"] in servers
 
-    async def gives_room(self, task: Task) -> bool:
+    async def gives_room(self, task: ResourceContext) -> bool:
         """A volume is in one server at a time."""
         seen = await task.ask("GET", f"{self.path}/{task.properties['volume_id']}")
         if seen["volume"]["status"] == "in-use":
@@ -209,7 +216,7 @@ class VolumeAttachment(ApiKind):
                 await self.remove(task)
         return seen["volume"]["status"] not in {"in-use", "detaching"}
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """Detach it, unless the one in its place stands for the same."""
         if task.row["replaced"]:
             async with task.service.database.read() as db:
@@ -226,7 +233,7 @@ class VolumeAttachment(ApiKind):
         path = f"{self._path(task)}/{task.properties['volume_id']}"
         await task.ask("DELETE", path, version=SHARES)
 
-    async def is_gone(self, task: Task) -> bool:
+    async def is_gone(self, task: ResourceContext) -> bool:
         """The server does not have it any more."""
         try:
             await task.ask("GET", f"{self._path(task)}/{task.properties['volume_id']}")
@@ -234,16 +241,16 @@ class VolumeAttachment(ApiKind):
             return True
         return False
 
-    async def check(self, task: Task) -> None:
+    async def check(self, task: ResourceContext) -> None:
         """The server has it."""
         await task.ask("GET", f"{self._path(task)}/{task.properties['volume_id']}")
 
-    async def live(self, task: Task) -> dict[str, Any]:
+    async def live(self, task: ResourceContext) -> dict[str, Any]:
         """Whether it is there."""
         await self.check(task)
         return {}
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """Nothing."""
         del task
         return {}
@@ -271,13 +278,13 @@ class VolumeType(ApiKind):
             raise TemplateFault(text, place)
         return found
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """With the projects that have it."""
         made = await super().create(task)
         await self._give(task, made)
         return made
 
-    async def _give(self, task: Task, type_id: str) -> None:
+    async def _give(self, task: ResourceContext, type_id: str) -> None:
         """The projects of its template have it, and of those that had it before no other."""
         names = task.properties["projects"] or ()
         now = {await task.find(PROJECTS, "projects", one, as_admin=True) for one in names}
@@ -288,7 +295,7 @@ class VolumeType(ApiKind):
                 await self.ask(task, "POST", f"{self.path}/{type_id}/action", body)
         task.data["projects"] = sorted(now)
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """What it asks of backends has a path of its own."""
         told = {name: one for name, one in changed.items() if name in {"name", "description"}}
         if "is_public" in changed:
@@ -316,7 +323,7 @@ class EncryptedVolumeType(ApiKind):
     }
     left_out: ClassVar = frozenset({"volume_type"})
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """It is known by its type."""
         name = task.properties["volume_type"]
         type_id = await task.find(self.path, "volume_types", name, as_admin=True)
@@ -324,27 +331,27 @@ class EncryptedVolumeType(ApiKind):
         await self.ask(task, "POST", f"{self.path}/{type_id}/encryption", body)
         return type_id
 
-    async def seen(self, task: Task) -> dict[str, Any]:
+    async def seen(self, task: ResourceContext) -> dict[str, Any]:
         """Raises NotFound for a type that is not encrypted."""
         found: dict[str, Any] = await self.ask(task, "GET", f"{self.path}/{task.id}/encryption")
         if not found:
             raise NotFound("NotFound", f"volume type {task.id} is not encrypted")
         return found
 
-    async def _own_path(self, task: Task) -> str:
+    async def _own_path(self, task: ResourceContext) -> str:
         return f"{self.path}/{task.id}/encryption/{(await self.seen(task))['encryption_id']}"
 
-    async def update(self, task: Task, changed: Mapping[str, Any]) -> None:
+    async def update(self, task: ResourceContext, changed: Mapping[str, Any]) -> None:
         """While no volume has the type."""
         body = {"encryption": await self.body(task, changed)}
         await self.ask(task, "PUT", await self._own_path(task), body)
 
-    async def remove(self, task: Task) -> None:
+    async def remove(self, task: ResourceContext) -> None:
         """New volumes of the type are not encrypted."""
         await self.ask(task, "DELETE", await self._own_path(task))
 
 
-async def _is_server_deleting(task: Task, server_id: str | None) -> bool:
+async def _is_server_deleting(task: ResourceContext, server_id: str | None) -> bool:
     if not server_id:
         return False
     try:
@@ -354,7 +361,7 @@ async def _is_server_deleting(task: Task, server_id: str | None) -> bool:
     return bool(server["OS-EXT-STS:task_state"] == "deleting")
 
 
-async def is_shared(task: Task, volume_id: str) -> bool:
+async def is_shared(task: ResourceContext, volume_id: str) -> bool:
     """Whether several servers may have a volume. They get it one after the other: raises Unavailable while it is another's turn."""
     seen = (await task.ask("GET", f"{Volume.path}/{quote(volume_id, safe='')}"))["volume"]
     if seen["multiattach"] and seen["status"] in {"reserved", "attaching", "detaching"}:
@@ -362,7 +369,7 @@ async def is_shared(task: Task, volume_id: str) -> bool:
     return bool(seen["multiattach"])
 
 
-async def image(task: Task, name: Any) -> str:
+async def image(task: ResourceContext, name: Any) -> str:
     """The id of an image by id or name."""
     return await task.find(f"{IMAGES}?limit=1000", "images", name)
 

@@ -17,7 +17,7 @@ from core.errors import NotFound, Refused
 from core.sql import rows
 from core.sql.rows import Row
 from stackd.db import stacks
-from stackd.resources.base import IN_PLACE, REPLACE, Kind, Property, Task
+from stackd.resources.base import IN_PLACE, REPLACE, Property, ResourceContext, ResourceType
 
 AT = "http://169.254.169.254/signal"
 PREFIX = "rsw1."  # by which logs know what they must not hold (core/observability/redaction.py)
@@ -34,18 +34,18 @@ SIGNALS_MAX = 1000
 DATA_CHARS_MAX = 64 * 1024
 
 
-def secret(task: Task) -> str:
+def secret(task: ResourceContext) -> str:
     """A new one, for the address of a resource."""
     made = base64.urlsafe_b64encode(task.service.env.random_bytes(SECRET_BYTES))
     return PREFIX + made.decode()
 
 
-def url(task: Task) -> str:
+def url(task: ResourceContext) -> str:
     """The address of a resource that has a secret."""
     return f"{AT}/{task.row['id']}/{task.data['secret']}"
 
 
-class Handle(Kind):
+class Handle(ResourceType):
     """OS::Heat::WaitConditionHandle."""
 
     properties: ClassVar = {
@@ -60,20 +60,20 @@ class Handle(Kind):
         "signal": "the address once more, as `alarm_url`",
     }
 
-    async def create(self, task: Task) -> str:
+    async def create(self, task: ResourceContext) -> str:
         """With a secret."""
         task.data |= {"secret": secret(task), "signals": {}}
         return str(task.row["id"])
 
-    async def adopt(self, task: Task) -> str:
+    async def adopt(self, task: ResourceContext) -> str:
         """A new one: addresses are a resource's own."""
         return await self.create(task)
 
-    def url(self, task: Task) -> str:
+    def url(self, task: ResourceContext) -> str:
         """Where it hears."""
         return url(task)
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """The address, and how to use it."""
         headers = "-H 'Content-Type: application/json' -H 'Accept: application/json'"
         url = self.url(task)
@@ -124,7 +124,7 @@ class SwiftHandle(Handle):
 
     properties: ClassVar = {}
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """The address, and how to use it."""
         where = self.url(task)
         return {"endpoint": where, "token": "", "curl_cli": f"curl -i -X PUT '{where}'"}
@@ -134,7 +134,7 @@ class SwiftHandle(Handle):
         return row["attributes"].get("endpoint")
 
 
-class Condition(Kind):
+class Condition(ResourceType):
     """OS::Heat::WaitCondition."""
 
     only_waits = True
@@ -146,7 +146,7 @@ class Condition(Kind):
     }
     attributes: ClassVar = {"data": "what was said, as JSON, by the signals' ids"}
 
-    async def _signals(self, task: Task) -> dict[str, Row]:
+    async def _signals(self, task: ResourceContext) -> dict[str, Row]:
         handle = str(task.properties[self.names[0]])
         name = handle.split("/")[4] if "/" in handle else handle
         async with task.service.database.read() as db:
@@ -156,7 +156,7 @@ class Condition(Kind):
             raise NotFound("NotFound", f"there is no handle {name[:80]}")
         return dict(row["data"].get("signals") or {})
 
-    async def is_ready(self, task: Task) -> bool:
+    async def is_ready(self, task: ResourceContext) -> bool:
         """When enough have said that they are done. Raises Refused when one has failed, or it took too long."""
         signals = await self._signals(task)
         _, timeout, count = (task.properties[name] for name in self.names)
@@ -170,7 +170,7 @@ class Condition(Kind):
             raise Refused("WaitConditionTimeout", text)
         return False
 
-    async def tell(self, task: Task) -> dict[str, Any]:
+    async def tell(self, task: ResourceContext) -> dict[str, Any]:
         """What was said."""
         told = {name: one["data"] for name, one in (await self._signals(task)).items()}
         text = msgspec.json.encode(told).decode()
@@ -199,7 +199,7 @@ def knows(row: Row, secret: str) -> bool:
     return bool(held) and hmac.compare_digest(held.encode(), secret.encode())
 
 
-KINDS: dict[str, Kind] = {
+KINDS: dict[str, ResourceType] = {
     "OS::Heat::WaitConditionHandle": Handle(),
     "OS::Heat::UpdateWaitConditionHandle": UpdateHandle(),
     "OS::Heat::WaitCondition": Condition(),

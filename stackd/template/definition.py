@@ -46,14 +46,14 @@ OF_PARTS = {  # types of parameters of whose values a template passes on parts
 Facts = Mapping[str, Any]  # of a stack, by the names of parameters that every template has
 
 
-class Known(msgspec.Struct, frozen=True):
+class ResourceData(msgspec.Struct, frozen=True):
     """A resource that is there: how others name it, and what it tells."""
 
     reference: Any
     attributes: dict[str, Any] = {}
 
 
-class Wanted(msgspec.Struct, frozen=True):
+class StackDefinition(msgspec.Struct, frozen=True):
     """As it came, with one environment made of all."""
 
     template: dict[str, Any]
@@ -73,7 +73,7 @@ class Wanted(msgspec.Struct, frozen=True):
     restoring: dict[str, Any] = {}  # until it is complete: see `stackd.restore`
 
 
-def received(body: Mapping[str, Any], former: Wanted | None = None) -> Wanted:
+def received(body: Mapping[str, Any], former: StackDefinition | None = None) -> StackDefinition:
     """What a request asks for; with a `former`, only what it names is other than it was. Raises TemplateFault."""
     files = {str(name): str(text) for name, text in (body.get("files") or {}).items()}
     given = body.get("template")
@@ -105,7 +105,7 @@ def received(body: Mapping[str, Any], former: Wanted | None = None) -> Wanted:
         )
     environment = msgspec.structs.replace(environment, parameters=own)
     converge = bool(body.get("converge"))
-    return Wanted(dict(template or {}), environment, files, converge=converge)
+    return StackDefinition(dict(template or {}), environment, files, converge=converge)
 
 
 def _types(
@@ -124,12 +124,12 @@ def _types(
     }
 
 
-def environment_of(wanted: Wanted) -> tuple[dict[str, Any], dict[str, Any]]:
+def environment_of(wanted: StackDefinition) -> tuple[dict[str, Any], dict[str, Any]]:
     """What of an environment holds in stacks within as well."""
     return wanted.environment.resource_registry, wanted.environment.parameter_defaults
 
 
-def secrets_of(wanted: Wanted) -> tuple[str, ...]:
+def secrets_of(wanted: StackDefinition) -> tuple[str, ...]:
     """What is not to be shown of a stack within: texts that are long enough to be known again."""
     given = {**wanted.environment.parameter_defaults, **wanted.environment.parameters}
     found = set(wanted.secrets)
@@ -186,7 +186,7 @@ def _without_expressions(expression: str, data: Any, place: str) -> Any:
     raise TemplateFault("no expressions are worked out here", place)
 
 
-class Design:
+class ResolvedTemplate:
     """A checked template with the values of its parameters: the scope in which its functions work. Raises TemplateFault.
 
     `facts` has OS::stack_name and its kin; `unknown` are parameters whose values nobody knows yet.
@@ -194,7 +194,7 @@ class Design:
 
     def __init__(
         self,
-        wanted: Wanted,
+        wanted: StackDefinition,
         facts: Facts,
         *,
         evaluate: Evaluate = _without_expressions,
@@ -207,7 +207,7 @@ class Design:
         self.environment, self.converges = wanted.environment, wanted.converge
         self._secrets = wanted.secrets
         self.region, self.restoring = wanted.region, wanted.restoring
-        self.known: dict[str, Known] = {}
+        self.known: dict[str, ResourceData] = {}
         self._files, self._facade = wanted.files, wanted.facade
         given, defaults = wanted.environment.parameters, wanted.environment.parameter_defaults
         parameters.checked(self.template, defaults)
@@ -272,7 +272,7 @@ class Design:
         """These are there."""
         for row in resources:
             if row["status"] == "COMPLETE" and not row["replaced"]:
-                self.known[row["name"]] = Known(
+                self.known[row["name"]] = ResourceData(
                     row["data"].get("reference", row["physical_id"]), row["attributes"]
                 )
 

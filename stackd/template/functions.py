@@ -95,7 +95,7 @@ class Scope(Protocol):
 Function = Callable[["Resolver", Any, str], Any]
 
 
-class Dialect(NamedTuple):
+class TemplateVersion(NamedTuple):
     """What a version of a language has: functions, those of conditions, whether a name must be one and is none, and which names a value has in it."""
 
     functions: Mapping[str, Function]
@@ -107,7 +107,7 @@ class Dialect(NamedTuple):
 class Resolver:
     """Works out values in one scope."""
 
-    def __init__(self, scope: Scope, dialect: Dialect) -> None:
+    def __init__(self, scope: Scope, dialect: TemplateVersion) -> None:
         self.scope = scope
         self._dialect = dialect
         self.chars = 0

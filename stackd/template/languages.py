@@ -10,7 +10,7 @@ from stackd.cloudformation import functions as amazon_functions
 from stackd.cloudformation import template as amazon
 from stackd.cloudformation.names import facts_of
 from stackd.template import functions, hot
-from stackd.template.functions import Dialect, Function
+from stackd.template.functions import Function, TemplateVersion
 from stackd.template.hot import VERSION, Template
 
 # CloudFormation's functions that Heat's own language had at first, with the version that no longer has them
@@ -36,13 +36,13 @@ def functions_of(version: str) -> dict[str, Function]:
 
 
 @functools.cache
-def dialect_of(version: str) -> Dialect:
+def dialect_of(version: str) -> TemplateVersion:
     """What a version of either language has."""
     if version in amazon.VERSIONS.values():
         return amazon_functions.DIALECT
     found = functions_of(version)
     removed = LENT.keys() - found.keys()
-    return Dialect(
+    return TemplateVersion(
         found, functions.conditions_of(version), removed.__contains__, functions.names_in
     )
 

@@ -16,12 +16,12 @@ from core.errors import Refused
 from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.fault import TemplateFault
-from stackd.resources.base import Task
+from stackd.resources.base import ResourceContext
 from stackd.resources.nested import File, Nested
 from stackd.resources.registry import check, kind_of, properties_of
 from stackd.service import Service
 from stackd.template import parameters
-from stackd.template.definition import LATER, Design, Wanted
+from stackd.template.definition import LATER, ResolvedTemplate, StackDefinition
 from stackd.template.functions import UNKNOWN, has_unknown, weight
 from stackd.template.hot import RESOURCES_MAX, loaded
 from stackd.template.languages import parsed
@@ -36,13 +36,13 @@ CONDITIONS = ("conditions", "Conditions", "condition")
 IFS = ("if", "Fn::If")
 
 
-def check_all(service: Service, stack: Row, design: Design) -> None:
+def check_all(service: Service, stack: Row, design: ResolvedTemplate) -> None:
     """The same as `kinds.table.check`, with all that is within. Raises TemplateFault."""
     _Judge(service, stack).check(stack, design, 0)
 
 
 def validate(
-    service: Service, stack: Row, design: Design, borne: Collection[str]
+    service: Service, stack: Row, design: ResolvedTemplate, borne: Collection[str]
 ) -> dict[str, str]:
     """The same as far as Heat's validation looks: the files that it names are templates, with parameters of the names that they are given.
 
@@ -61,8 +61,8 @@ def validate(
 
 
 def _within(
-    service: Service, stack: Row, design: Design, but: Collection[str] = ()
-) -> Iterator[tuple[str, Nested, Task]]:
+    service: Service, stack: Row, design: ResolvedTemplate, but: Collection[str] = ()
+) -> Iterator[tuple[str, Nested, ResourceContext]]:
     """Resources that are stacks, with their places."""
     design.afresh(design.evaluate)
     for name, one in design.resources.items():
@@ -74,7 +74,7 @@ def _within(
         row: Row = {"id": NOBODY, "name": name, "type": one.type, "kind": target}
         row |= {"physical_id": None, "data": {}}
         place = f"resources.{name}<{target if isinstance(kind, File) else 'nested_stack'}>"
-        yield place, kind, Task(service, stack, row, properties)
+        yield place, kind, ResourceContext(service, stack, row, properties)
 
 
 class _Judge:
@@ -85,7 +85,7 @@ class _Judge:
         self._resources_left, self._chars_left = RESOURCES_MAX, CHARS_MAX
         self._evaluate = Expressions(EXPRESSIONS_S)
 
-    def check(self, stack: Row, design: Design, depth: int) -> None:
+    def check(self, stack: Row, design: ResolvedTemplate, depth: int) -> None:
         """Raise TemplateFault for the first that is found."""
         check(design, is_within=bool(depth))
         self._chars_left -= design.made_chars if depth else 0
@@ -96,7 +96,7 @@ class _Judge:
                 if not self._evaluate.is_spent:  # each has its own time when it is made
                     raise _at(place, error) from None
 
-    def _look_into(self, kind: Nested, task: Task, depth: int) -> None:
+    def _look_into(self, kind: Nested, task: ResourceContext, depth: int) -> None:
         if depth > stacks.DEPTH_MAX:
             text = f"Recursion depth exceeds {stacks.DEPTH_MAX}."
             raise TemplateFault(text, kind="RequestLimitExceeded")
@@ -122,7 +122,7 @@ class _Judge:
         wanted = msgspec.structs.replace(wanted, files=self._files, environment=environment)
         inner = {**task.stack, "name": task.own_name(), "wanted": _as_kept(wanted)}
         facts = {**stacks.facts_of(inner), LATER: UNKNOWN}
-        design = Design(wanted, facts, evaluate=self._evaluate, unknown=later)
+        design = ResolvedTemplate(wanted, facts, evaluate=self._evaluate, unknown=later)
         self._resources_left -= len(design.template.resources)
         self.check(inner, design, depth)
 
@@ -136,7 +136,7 @@ def _asking_later(value: Any) -> Any:
     return {"get_param": LATER} if value is UNKNOWN else value
 
 
-def _as_kept(wanted: Wanted) -> Row:
+def _as_kept(wanted: StackDefinition) -> Row:
     """With what is known later in it, which no JSON has."""
     environment = msgspec.structs.asdict(wanted.environment)
     return {**msgspec.structs.asdict(wanted), "environment": environment}

@@ -10,11 +10,11 @@ import msgspec
 from core.sql.rows import Row
 from stackd.db import stacks
 from stackd.fault import MALFORMED_VALUE_ERRORS, TemplateFault, reraise_programming_error
-from stackd.resources.base import Task
+from stackd.resources.base import ResourceContext
 from stackd.resources.nested import Nested
 from stackd.resources.registry import properties_of
 from stackd.service import Service
-from stackd.template.definition import Design
+from stackd.template.definition import ResolvedTemplate
 from stackd.template.functions import RESULT_CHARS_MAX, UNKNOWN, weight
 from stackd.template.hot import RESOURCES_MAX
 from stackd.template.languages import parsed
@@ -26,7 +26,7 @@ CHARS_MAX = (
 )  # of the properties of a stack with all within it, as one request works them out
 
 
-class Room:
+class ResourceBudget:
     """How many resources a stack may still have with all within it, as when it is made: a few templates that name each other make any number.
 
     One request works all of them out and holds them, so together they are only so large, too.
@@ -34,9 +34,9 @@ class Room:
 
     def __init__(self) -> None:
         self._left, self._written = RESOURCES_MAX, 0
-        self._taken: list[Design] = []
+        self._taken: list[ResolvedTemplate] = []
 
-    def take(self, design: Design) -> None:
+    def take(self, design: ResolvedTemplate) -> None:
         """One more stack is looked into. Raises TemplateFault."""
         self._left -= len(design.resources)
         if self._left < 0:
@@ -49,7 +49,9 @@ class Room:
             raise TemplateFault(text, kind="RequestLimitExceeded")
 
 
-def within(service: Service, stack: Row, design: Design, name: str) -> tuple[Row, Design] | None:
+def within(
+    service: Service, stack: Row, design: ResolvedTemplate, name: str
+) -> tuple[Row, ResolvedTemplate] | None:
     """The stack that a resource would be, and its design; None for other resources, and for what is only known later."""
     target, kind, properties = properties_of(design, name)
     if not isinstance(kind, Nested):
@@ -57,8 +59,8 @@ def within(service: Service, stack: Row, design: Design, name: str) -> tuple[Row
     row: Row = {"id": NOBODY, "name": name, "type": design.resources[name].type, "kind": target}
     row |= {"physical_id": None, "data": {}}
     try:
-        wanted = kind.wanted(Task(service, stack, row, shown(properties)))
-        files = stacks.wanted_of(stack["wanted"]).files
+        wanted = kind.wanted(ResourceContext(service, stack, row, shown(properties)))
+        files = stacks.load_definition(stack["wanted"]).files
         environment = wanted.environment
         known = parsed(wanted.template).parameters  # others are refused when it is made
         given = {key: one for key, one in environment.parameters.items() if key in known}
@@ -70,7 +72,7 @@ def within(service: Service, stack: Row, design: Design, name: str) -> tuple[Row
             "name": f"{stack['name']}-{name}",
             "wanted": msgspec.to_builtins(wanted),
         }
-        return inner, Design(
+        return inner, ResolvedTemplate(
             wanted, stacks.facts_of(inner), evaluate=design.evaluate, unknown=later
         )
     except TemplateFault:
@@ -80,13 +82,18 @@ def within(service: Service, stack: Row, design: Design, name: str) -> tuple[Row
         return None
 
 
-def outline(service: Service, stack: Row, design: Design) -> list[Any]:
+def outline(service: Service, stack: Row, design: ResolvedTemplate) -> list[Any]:
     """All resources as Heat's preview has them: instead of one that is a stack there is the list of what is in that. Raises TemplateFault."""
-    return _outline(service, stack, design, "", Room(), stacks.DEPTH_MAX)
+    return _outline(service, stack, design, "", ResourceBudget(), stacks.DEPTH_MAX)
 
 
 def _outline(
-    service: Service, stack: Row, design: Design, parent: str, room: Room, depth: int
+    service: Service,
+    stack: Row,
+    design: ResolvedTemplate,
+    parent: str,
+    room: ResourceBudget,
+    depth: int,
 ) -> list[Any]:
     room.take(design)
     users = defaultdict[str, list[str]](list)

@@ -9,8 +9,14 @@ from typing import Any
 from core.sql.rows import Row
 from stackd.db.stacks import COMPLETE, FAILED, INIT, NEEDS_UPDATE
 from stackd.resources.nested import Nested
-from stackd.resources.registry import check_external, check_supported, fate, kind_of, properties_of
-from stackd.template.definition import LATER, Design
+from stackd.resources.registry import (
+    check_external,
+    check_supported,
+    kind_of,
+    plan_update,
+    properties_of,
+)
+from stackd.template.definition import LATER, ResolvedTemplate
 from stackd.template.functions import UNKNOWN
 
 Changes = dict[str, list[dict[str, Any]]]  # resources, by what becomes of them
@@ -32,7 +38,7 @@ def shown(value: Any) -> Any:
     return [shown(one) for one in value] if isinstance(value, list) else value
 
 
-def changes(design: Design, held: Iterable[Row]) -> Changes:
+def changes(design: ResolvedTemplate, held: Iterable[Row]) -> Changes:
     """What an update does to each resource, and why, without a look into stacks within. Raises TemplateFault."""
     found: Changes = {}
     for _ in steps(design, held, found, None):
@@ -40,7 +46,7 @@ def changes(design: Design, held: Iterable[Row]) -> Changes:
     return found
 
 
-def foresee(design: Design, row: Row, attributes: Row) -> None:
+def foresee(design: ResolvedTemplate, row: Row, attributes: Row) -> None:
     """A resource stays, and will tell this; a template's output may be how others name it."""
     kind, after = kind_of(row["kind"], row["name"]), {**row, "attributes": attributes}
     data = {"reference": kind.reference(after)} if isinstance(kind, Nested) else row["data"]
@@ -48,7 +54,7 @@ def foresee(design: Design, row: Row, attributes: Row) -> None:
 
 
 def steps(
-    design: Design, held: Iterable[Row], found: Changes, live: Mapping[str, Row] | None
+    design: ResolvedTemplate, held: Iterable[Row], found: Changes, live: Mapping[str, Row] | None
 ) -> Iterator[tuple[Row, Nested, dict[str, Any]]]:
     """The same into `found`. It stops at each stack within that is changed in place, of which who looks into it may `foresee` more.
 
@@ -69,7 +75,7 @@ def steps(
         check_external(target, row)
         told |= {"physical_resource_id": row["physical_id"], "resource_id": row["id"]}
         observed = (live or {}).get(row["id"], {})
-        is_same, other = fate(row, target, after, observed, design.restored(name))
+        is_same, other = plan_update(row, target, after, observed, design.restored(name))
         if is_same and live is not None:
             check_supported(name, design.resources[name].type, other, after)
         if row["physical_id"] and (action := design.restricted(name, other, is_same=is_same)):

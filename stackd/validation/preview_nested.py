@@ -13,21 +13,21 @@ from stackd.engine.stack_actions import drift
 from stackd.fault import MALFORMED_VALUE_ERRORS, reraise_programming_error
 from stackd.resources import references
 from stackd.resources.amazon_stack import AmazonStack
-from stackd.resources.base import Task
+from stackd.resources.base import ResourceContext
 from stackd.resources.registry import UnsupportedUpdate, kind_of, properties_of
 from stackd.service import Service
-from stackd.template.definition import Design, secrets_of
+from stackd.template.definition import ResolvedTemplate, secrets_of
 from stackd.template.functions import Evaluate, has_unknown
 from stackd.template.yaql_client import Expressions
 from stackd.validation import preview
-from stackd.validation.outline import Room
+from stackd.validation.outline import ResourceBudget
 
 log = logging.getLogger("ringstack.stacks")
 
 Level = tuple[Row, preview.Changes]  # a stack, and what becomes of its resources
 
 
-async def levels(service: Service, stack: Row, room: Room) -> list[Level]:
+async def levels(service: Service, stack: Row, room: ResourceBudget) -> list[Level]:
     """Of a stack that is to be what its row says, and of all within it that are changed in place. Raises Refused, Unavailable.
 
     One whose properties are known later, or whose template is still to be fetched, is not looked into.
@@ -38,13 +38,15 @@ async def levels(service: Service, stack: Row, room: Room) -> list[Level]:
 
 
 async def _look_into(
-    service: Service, stack: Row, room: Room, evaluate: Evaluate, found: list[Level]
-) -> Design:
+    service: Service, stack: Row, room: ResourceBudget, evaluate: Evaluate, found: list[Level]
+) -> ResolvedTemplate:
     """Its design, which knows what will be there. Expressions of all levels share their time."""
     async with service.database.read() as db:
         held = await stacks.resources_of(db, stack["id"])
-    asked = await service.offload(stacks.wanted_of, stack["wanted"])
-    design = await service.offload(lambda: Design(asked, stacks.facts_of(stack), evaluate=evaluate))
+    asked = await service.offload(stacks.load_definition, stack["wanted"])
+    design = await service.offload(
+        lambda: ResolvedTemplate(asked, stacks.facts_of(stack), evaluate=evaluate)
+    )
     await service.offload(room.take, design)
     secrets = await service.offload(secrets_of, asked)
     changes: preview.Changes = {}
@@ -57,7 +59,7 @@ async def _look_into(
         row, kind, properties = step
         if isinstance(kind, AmazonStack) or has_unknown(properties):
             continue
-        task = Task(service, stack, row, properties)
+        task = ResourceContext(service, stack, row, properties)
         await kind.plan(task)
         wanted = msgspec.to_builtins(await service.offload(kind.wanted, task))
         inner = {**await kind.inner(task), "wanted": wanted, "parent_resource": row["name"]}
@@ -69,7 +71,7 @@ async def _look_into(
 
 
 async def _unchanged_references(
-    service: Service, stack: Row, design: Design, resources: list[Row]
+    service: Service, stack: Row, design: ResolvedTemplate, resources: list[Row]
 ) -> dict[str, Row]:
     """Return `references.unchanged` by row ID, for values that no other resource determines."""
     result = {}
@@ -79,7 +81,7 @@ async def _unchanged_references(
             continue
         if references.has_references(kind_of(row["kind"], name).properties):
             target, _, properties = await service.offload(properties_of, design, name)
-            task = Task(service, stack, row, row["properties"])
+            task = ResourceContext(service, stack, row, row["properties"])
             result[row["id"]] = await references.unchanged(task, target, properties)
     if result:
         design.afresh(design.evaluate)  # The preview evaluates the same properties again.
@@ -92,7 +94,9 @@ async def check_update_supported(service: Service, stack: Row) -> None:
     The check covers the same nested stacks as a preview. The engine repeats it for each resource.
     """
     try:
-        await levels(service, {**stack, "wanted": {**stack["wanted"], "converge": False}}, Room())
+        await levels(
+            service, {**stack, "wanted": {**stack["wanted"], "converge": False}}, ResourceBudget()
+        )
     except UnsupportedUpdate:
         raise
     except (Refused, *MALFORMED_VALUE_ERRORS) as error:
@@ -105,7 +109,9 @@ async def check_update_supported(service: Service, stack: Row) -> None:
         )
 
 
-async def _live(service: Service, stack: Row, design: Design, held: list[Row]) -> dict[str, Row]:
+async def _live(
+    service: Service, stack: Row, design: ResolvedTemplate, held: list[Row]
+) -> dict[str, Row]:
     """What its resources are by now, by their ids; one that has gone is marked in `held` as the update will mark it. Raises Refused, Unavailable."""
     found = {}
     for row in held:
@@ -114,7 +120,7 @@ async def _live(service: Service, stack: Row, design: Design, held: list[Row]) -
             continue
         target = design.environment.type_of(name, design.resources[name].type)
         try:
-            task = Task(service, stack, row, row["properties"])
+            task = ResourceContext(service, stack, row, row["properties"])
             found[row["id"]] = await drift(design, task, target)
         except NotFound:
             row |= {"action": stacks.CHECK, "status": stacks.FAILED}

@@ -22,7 +22,7 @@ from ring.epoch import Epoch
 from store.cluster import Cluster, Target
 from store.registers import Register, Registers
 from store.repair.peers import newest_known, reach, share_generation
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 
 RANGES_PAGE = 1000
 ROWS_PAGE = 1000
@@ -59,7 +59,7 @@ class CatchUp:
     _counted = True  # only those who take part in decisions are asked
 
     def __init__(
-        self, cluster: Cluster, registers: Registers, pace: Pace, *, broken: frozenset[str]
+        self, cluster: Cluster, registers: Registers, pace: Throttle, *, broken: frozenset[str]
     ) -> None:
         self._cluster = cluster
         self._registers = registers

@@ -27,14 +27,14 @@ from store.registers import Registers
 from store.repair.peers import reach
 from store.repair.plan import Table
 from store.repair.tables import fetch_all
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.rebalance")
 
 GONE_S = 30.0  # of silence; a conductor that starts again counts anew
 
 
-class Keeper(Protocol):
+class RingRepository(Protocol):
     """Where the ring is kept: durable epochs, and the goal that the operator has applied."""
 
     def newest(self) -> Epoch:
@@ -98,8 +98,8 @@ class Conductor:
         self,
         cluster: Cluster,
         registers: Registers,
-        keeper: Keeper,
-        pace: Pace,
+        keeper: RingRepository,
+        pace: Throttle,
         *,
         broken: frozenset[str] = frozenset(),
     ) -> None:

@@ -24,7 +24,7 @@ from store.repair.plan import Table, moving_pieces, piece_work, range_work
 from store.repair.registers import Compared, RegisterRepair
 from store.repair.resync import relearn
 from store.repair.tables import fetch_all
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.repair")
 
@@ -37,7 +37,7 @@ FEEL_EVERY_S = 0.05
 PARTITIONS_AT_ONCE = 8  # of index ranges, of one device
 
 
-class Done(NamedTuple):
+class PassResult(NamedTuple):
     """What one pass put right. `complete`: every device answered.
 
     `put_off`: pieces that could not be restored, because a device did not answer or too few others exist (as of
@@ -61,12 +61,12 @@ class Healed(NamedTuple):
 async def one_pass(
     cluster: Cluster,
     store: ClusterStore,
-    pace: Pace,
+    pace: Throttle,
     local: AbstractSet[int] | None = None,
     *,
     moving: bool = True,
     compared: Compared | None = None,
-) -> Done:
+) -> PassResult:
     """Compare the tables of all devices once, and put right what the `local` ones (all without it) lack.
 
     Without `moving`, partitions that the last change of the ring moves are left where they are. With `compared`, which
@@ -76,7 +76,7 @@ async def one_pass(
     epoch, peers = placement.epoch, placement.targets
     tables = await fetch_all(peers.values())
     if cluster.placement is not placement:
-        return Done(0, 0, 0, complete=False)  # the tables are of two rings
+        return PassResult(0, 0, 0, complete=False)  # the tables are of two rings
     pieces = BlobRepair(cluster, store.blobs, pace)
     complete = len(tables) == len(peers)
     mine = [one for one in peers.values() if local is None or one.device in local]
@@ -100,7 +100,9 @@ async def one_pass(
         gives = [one for one in gives if (one.policy, one.partition) not in moved]
     await pieces.fill(fills)
     complete &= await pieces.give(gives)
-    return Done(registers.copied, pieces.restored, pieces.taken_home, complete, pieces.put_off)
+    return PassResult(
+        registers.copied, pieces.restored, pieces.taken_home, complete, pieces.put_off
+    )
 
 
 async def _forget_strays(epoch: Epoch, tables: Mapping[int, Table], mine: Sequence[Target]) -> None:
@@ -133,7 +135,7 @@ async def _pull(
 
 
 async def heal(
-    cluster: Cluster, store: ClusterStore, pace: Pace, local: AbstractSet[int] | None = None
+    cluster: Cluster, store: ClusterStore, pace: Throttle, local: AbstractSet[int] | None = None
 ) -> Healed:
     """Replace what the local devices have found bad."""
     registers = RegisterRepair(cluster, store.registers, pace)
@@ -163,9 +165,9 @@ class Agent:
         self._cluster = cluster
         self._store = store
         self._node = node
-        self.pace = Pace()
+        self.pace = Throttle()
         self.moving = True  # False: a rebalance is paused
-        self.last = Done(0, 0, 0, complete=False)
+        self.last = PassResult(0, 0, 0, complete=False)
         self._compared: Compared = {}
         self._wanted = asyncio.Event()
 

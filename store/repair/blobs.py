@@ -23,7 +23,7 @@ from store.record import Extent
 from store.repair.locality import Nearness
 from store.repair.peers import answer, ask
 from store.repair.plan import Fill, Give
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.repair")
 
@@ -49,7 +49,7 @@ class _Missing:
 class BlobRepair:
     """Performs the work of `store.repair.plan`, by the ring that was in force when this was made. Counts what it has put right."""
 
-    def __init__(self, cluster: Cluster, blobs: Blobs, pace: Pace) -> None:
+    def __init__(self, cluster: Cluster, blobs: Blobs, pace: Throttle) -> None:
         self._cluster = cluster
         self._blobs = blobs
         self._pace = pace

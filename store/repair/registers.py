@@ -20,7 +20,7 @@ from objectd import wire
 from store.cluster import Cluster, Target
 from store.registers import Register, Registers
 from store.repair.peers import ask, newest_known, reach, share_generation
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 
 RANGES_PAGE = 1000
 ROWS_PAGE = 250  # the device answers nobody else meanwhile
@@ -44,7 +44,7 @@ class RegisterRepair:
         self,
         cluster: Cluster,
         registers: Registers,
-        pace: Pace,
+        pace: Throttle,
         compared: Compared | None = None,
     ) -> None:
         self._cluster = cluster
@@ -231,7 +231,7 @@ class RegisterRepair:
             await share_generation(device, peer)
 
     async def _chosen(
-        self, register: Register, held: wire.Held, lagging: Target | None, peer: Target
+        self, register: Register, held: wire.ReplicaState, lagging: Target | None, peer: Target
     ) -> bytes | None:
         """The range's floor where a majority of its replicas have accepted just this record, None if they have not. Raises Unavailable."""
         targets, majority, _ = self._cluster.index_replicas(register.range_id)
@@ -255,7 +255,7 @@ class RegisterRepair:
             raise _silent()
         return None
 
-    async def _accepted(self, target: Target, register: Register) -> wire.Held:
+    async def _accepted(self, target: Target, register: Register) -> wire.ReplicaState:
         """What a replica has accepted last, be it unreadable by now. Raises Unavailable."""
         frame = await _ask_for(target, register, wire.WANT_BALLOT)
         if frame.status != wire.OK and not (frame.status == wire.CORRUPT and frame.head):

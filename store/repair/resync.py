@@ -19,12 +19,12 @@ from store.cluster import Cluster, Target
 from store.rebalance.catchup import CatchUp, Member, NotYet, Rows
 from store.registers import Register, Registers
 from store.repair.peers import ask
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.repair")
 
 
-async def relearn(cluster: Cluster, registers: Registers, pace: Pace, device: Target) -> bool:
+async def relearn(cluster: Cluster, registers: Registers, pace: Throttle, device: Target) -> bool:
     """Bring a device that is in doubt up to date; False when that must be tried again.
 
     It begins when whoever still counts on an answer of the device from before has given up, or all that he needs is on the others.
@@ -79,7 +79,7 @@ class Relearning(CatchUp):
         self,
         cluster: Cluster,
         registers: Registers,
-        pace: Pace,
+        pace: Throttle,
         device: Target,
         doubts: Mapping[int, int],
     ) -> None:

@@ -1,6 +1,6 @@
 """How fast background work may go: full speed while nobody waits, as fast as is kind while clients are served.
 
-One `Pace` is shared by all workers of a process. Work pays before it is done: bytes, and a price for each
+One `Throttle` is shared by all workers of a process. Work pays before it is done: bytes, and a price for each
 operation. What clients are doing is learned from the devices, which count the calls that are not ours. How much the
 machine can bear beside them is learned from our own lateness: this process is nicer than those that serve
 clients, so a timer that fires late here says that processors are scarce, and that work of ours which others
@@ -24,7 +24,7 @@ HALVE_EVERY_S = 0.2  # what a lower rate has changed shows after a while
 RISE = 1.03  # of the rate, each time that a timer was not late
 
 
-class Pace:
+class Throttle:
     """Keeps to a rate, bytes a second. `limit` is an operator's ceiling over both rates."""
 
     def __init__(

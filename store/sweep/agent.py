@@ -10,9 +10,9 @@ import asyncio
 import logging
 
 from core.errors import RingstackError
-from store.capacity import HURRIED_S, LOOK_S, Room
+from store.capacity import HURRIED_S, LOOK_S, Capacity
 from store.cluster import Cluster
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 from store.sweep.orphans import Orphans, Swept
 from store.sweep.tombstones import Tombstones
 
@@ -38,7 +38,7 @@ def _ours(cluster: Cluster, node: str) -> bool:
 
 
 async def _tombstones(cluster: Cluster, node: str) -> None:
-    sweep = Tombstones(cluster, Pace(RATE_BYTES_S))
+    sweep = Tombstones(cluster, Throttle(RATE_BYTES_S))
     while True:
         await asyncio.sleep(TOMBSTONES_EVERY_S * (0.75 + 0.5 * cluster.env.random()))
         if not _ours(cluster, node):
@@ -49,7 +49,7 @@ async def _tombstones(cluster: Cluster, node: str) -> None:
 
 
 async def _orphans(cluster: Cluster, node: str) -> None:
-    sweep, room = Orphans(cluster, Pace(RATE_BYTES_S)), Room(cluster)
+    sweep, room = Orphans(cluster, Throttle(RATE_BYTES_S)), Capacity(cluster)
     loop = asyncio.get_running_loop()
     next_check_s = loop.time() + LOOK_EVERY_S * (0.75 + 0.5 * cluster.env.random())
     while True:
@@ -68,7 +68,7 @@ async def _orphans(cluster: Cluster, node: str) -> None:
             log.debug("no sweep yet: %s", error.message)
 
 
-async def _collect_urgently(sweep: Orphans, room: Room) -> None:
+async def _collect_urgently(sweep: Orphans, room: Capacity) -> None:
     """Run one pass while a device is nearly full, then rest in proportion to its work.
 
     Only a pass can free the blobs that a copy has shared, or that a killed proxy had queued for

@@ -28,7 +28,7 @@ from objectd import wire
 from store import names
 from store.cluster import Cluster, Target
 from store.repair import peers
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.sweep")
 
@@ -62,7 +62,7 @@ class Orphans:
     def __init__(
         self,
         cluster: Cluster,
-        pace: Pace,
+        pace: Throttle,
         *,
         slice_blobs: int = SLICE_BLOBS,
         broken: frozenset[str] = frozenset(),

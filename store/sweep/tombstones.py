@@ -22,7 +22,7 @@ from core.limits import LINEAGE_WINDOW_US
 from objectd import wire
 from store.cluster import Cluster, Target
 from store.repair.peers import ask, newest_known, reach
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 
 log = logging.getLogger("ringstack.sweep")
 
@@ -48,7 +48,7 @@ class Tombstones:
     def __init__(
         self,
         cluster: Cluster,
-        pace: Pace,
+        pace: Throttle,
         *,
         older_than_us: int = OLDER_THAN_US,
         broken: frozenset[str] = frozenset(),

@@ -13,10 +13,10 @@ from core.real import RealEnv
 from proxy.archive_names import ARCHIVE, DELETED_TYPE
 from proxy.archiving_store import ArchivingStore
 from proxy.encryption.bucket_default import ATTRIBUTE as ENCRYPTION
-from proxy.encryption.bucket_default import Default, kept
+from proxy.encryption.bucket_default import BucketEncryption, kept
 from proxy.encryption.envelope import CUSTOMER, Method
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
-from proxy.encryption.store import Asked, EncryptedStore
+from proxy.encryption.store import EncryptedStore, SseParameters
 from store.contract import Store
 from store.record import Draft, ListQuery, ObjectName, ObjectRecord
 from tests.contract.test_store import A, C, OnStore, on_store, put, read, refused, where
@@ -40,7 +40,7 @@ def on_retaining(request: pytest.FixtureRequest, on_store: OnStore) -> OnStore:
             masters = FixedMasters(b"m" * 32)
             store = EncryptedStore(archiving, env, masters, StoredKeys(below, env, masters))
             archiving.copies_by = store
-            rule = Default("AES256", "", bucket_key=False, blocks_customer_keys=False)
+            rule = BucketEncryption("AES256", "", bucket_key=False, blocks_customer_keys=False)
             await store.update_container(A, C, {ENCRYPTION: kept(rule)})
         await store.create_container(A, "old", policy=None, change={})
         await store.update_container(A, C, {ARCHIVE: "stack/old"})
@@ -141,7 +141,7 @@ def test_what_only_its_customer_can_read_is_neither_archived_nor_replaced(
         archiving.copies_by = store
         await store.create_container(A, "old", policy=None, change={})
         await store.update_container(A, C, {ARCHIVE: "history/old"})
-        secret = store.for_request(Asked(Method(CUSTOMER, customer_key=b"c" * 32)))
+        secret = store.for_request(SseParameters(Method(CUSTOMER, customer_key=b"c" * 32)))
         await put(secret, K, b"1")
         for change in (put(store, K, b"2"), store.delete_object(K)):
             await refused(change, Refused, "CustomerKeyRequired")

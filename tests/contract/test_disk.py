@@ -16,7 +16,7 @@ import pytest
 
 from core.env import Disk, File
 from core.real import SMALL_COUNT, RealDisk, write_durably
-from sim.disk import Platter, SimDisk
+from sim.disk import DiskState, SimDisk
 from sim.faults import quiet
 from tests.support.small_disk import fill, small_disk
 from tests.support.virtual_time import run as run_virtually
@@ -29,7 +29,7 @@ def on_real_disk(path: Path) -> Callable[[Work], Any]:
 
 
 def on_simulated_disk(capacity_bytes: int = 1 << 30) -> Callable[[Work], Any]:
-    disk = SimDisk(Platter(random.Random(1), quiet(), capacity_bytes))
+    disk = SimDisk(DiskState(random.Random(1), quiet(), capacity_bytes))
     return lambda work: run_virtually(lambda _: work(disk))
 
 
@@ -321,9 +321,9 @@ def test_an_append_that_makes_no_sense_is_answered_too(tmp_path: Path) -> None:
 def test_a_power_loss_keeps_what_was_synced() -> None:
     """The simulated disk tears what was not, within what a real one may do."""
     for seed in range(200):
-        platter = Platter(random.Random(seed), quiet())
+        platter = DiskState(random.Random(seed), quiet())
 
-        async def work(_: Any, platter: Platter = platter) -> None:
+        async def work(_: Any, platter: DiskState = platter) -> None:
             disk = SimDisk(platter)
             file = disk.open_append("log/1")
             await file.append_synced([b"s" * 2000])

@@ -25,7 +25,7 @@ from meterd.rpc import Calls
 from meterd.store.batches import RingBatches
 from meterd.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import MovableEnv
+from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
 
 A, B = "a0000000-0000-4000-8000-000000000000", "b0000000-0000-4000-8000-000000000000"
@@ -55,7 +55,7 @@ def _calculations(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture(params=["local", "daemon"])
 def on_measures(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work], None]:
     async def on_daemon(work: Work) -> None:
-        env = MovableEnv()
+        env = FakeClockEnv()
         store = MemoryStore(env.wall_us, POLICIES)
         own = OwnMeasures(RingPoints(env, store), RingBatches(env, store))
         calls = Calls(env, KEY, lambda: own)
@@ -126,7 +126,7 @@ def test_a_daemon_that_is_not_there_is_unavailable(
     monkeypatch.setattr("meterd.daemon_measures.CONNECT_S", 0.01)
 
     async def work() -> None:
-        measures = DaemonMeasures(MovableEnv(), f"unix:{tmp_path}/none.sock", KEY)
+        measures = DaemonMeasures(FakeClockEnv(), f"unix:{tmp_path}/none.sock", KEY)
         with pytest.raises(Unavailable):
             await measures.metric_ids()
         measures.close()
@@ -136,7 +136,7 @@ def test_a_daemon_that_is_not_there_is_unavailable(
 
 def test_malformed_calls_are_refused(tmp_path: Path) -> None:
     async def work() -> None:
-        env, address = MovableEnv(), f"unix:{tmp_path}/meterd.sock"
+        env, address = FakeClockEnv(), f"unix:{tmp_path}/meterd.sock"
         calls = Calls(env, KEY, lambda: LocalMeasures(MemoryPoints()))
         await calls.frames.listen(address)
         link = Link(env, address, KEY)

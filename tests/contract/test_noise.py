@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.api_fuzzer import Noise
-from tests.support.compute_harness import IMAGE, ComputeSite
-from tests.support.identity_harness import IdentitySite
-from tests.support.image_harness import ImageSite
-from tests.support.network_harness import NetworkSite
+from tests.support.api_fuzzer import ApiFuzzer
+from tests.support.compute_harness import IMAGE, ComputeHarness
+from tests.support.identity_harness import IdentityHarness
+from tests.support.image_harness import ImageHarness
+from tests.support.network_harness import NetworkHarness
 
 REQUESTS = 250
 PATCH = {"content-type": "application/openstack-images-v2.1-json-patch"}
@@ -54,25 +54,25 @@ Call = Callable[[str, str, Any], Any]
 
 
 def network(directory: Path) -> tuple[Any, Call, list[Any]]:
-    site = NetworkSite(directory)
+    site = NetworkHarness(directory)
     right = [("POST", f"/v2.0/{plural}", body) for plural, body in NETWORK.items()]
     return site, lambda method, path, body: site.call(method, f"/{path}", body, who="admin"), right
 
 
 def compute(directory: Path) -> tuple[Any, Call, list[Any]]:
-    site = ComputeSite(directory)
+    site = ComputeHarness(directory)
     right = [("POST", "/v2.1/servers", {"server": SERVER})]
     return site, lambda *asked: site.call(*asked, who="admin", prefix="/compute"), right
 
 
 def identity(directory: Path) -> tuple[Any, Call, list[Any]]:
-    site = IdentitySite(directory)
+    site = IdentityHarness(directory)
     token = site.token("system")
     return site, lambda *asked: site.call(*asked, token=token), [("POST", "/v3/users", USER)]
 
 
 def image(directory: Path) -> tuple[Any, Call, list[Any]]:
-    site = ImageSite(directory)
+    site = ImageHarness(directory)
     right = [
         ("POST", "/v2/images", IMAGE_BODY),
         ("PATCH", "/v2/images/{image_id}", [{"op": "add", "path": "/a~1b", "value": "x"}]),
@@ -91,7 +91,7 @@ def test_no_request_makes_a_service_fail(
 ) -> None:
     """By an administrator, who gets furthest."""
     site, call, right = make(tmp_path)
-    noise = Noise(5, site.app.table.routes, right)
+    noise = ApiFuzzer(5, site.app.table.routes, right)
     for _ in range(REQUESTS):
         asked = noise.request()
         reply = call(*asked)

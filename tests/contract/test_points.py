@@ -16,7 +16,7 @@ from meterd.contract import Incoming
 from meterd.points import MemoryPoints, Points
 from meterd.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import MovableEnv
+from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES, LocalCluster
 
 A, B, C = (f"{letter * 8}-0000-4000-8000-{letter * 12}" for letter in "abc")
@@ -34,7 +34,7 @@ def on_points(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work]
     """Runs a coroutine with points, and with what happens to them meanwhile."""
 
     async def on_ring(work: Work, store: Any) -> Any:
-        points = RingPoints(MovableEnv(), store)
+        points = RingPoints(FakeClockEnv(), store)
 
         async def between() -> None:
             if request.param != "log":
@@ -42,7 +42,7 @@ def on_points(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work]
             if request.param in {"merged", "cluster"}:
                 await points.upkeep.merge()
             if request.param == "reopened":
-                points.__init__(MovableEnv(), store)  # type: ignore[misc]
+                points.__init__(FakeClockEnv(), store)  # type: ignore[misc]
 
         return await work(points, between)
 
@@ -55,7 +55,7 @@ def on_points(request: pytest.FixtureRequest, tmp_path: Path) -> Callable[[Work]
             return asyncio.run(work(MemoryPoints(), nothing))
         if request.param == "cluster":
             return asyncio.run(on_cluster(work))
-        return asyncio.run(on_ring(work, MemoryStore(MovableEnv().wall_us, POLICIES)))
+        return asyncio.run(on_ring(work, MemoryStore(FakeClockEnv().wall_us, POLICIES)))
 
     return run
 
@@ -180,7 +180,7 @@ def test_writers_at_the_same_time_all_succeed(on_points: Any) -> None:
 
 
 def test_what_is_no_point_is_refused() -> None:
-    points = RingPoints(MovableEnv(), MemoryStore(MovableEnv().wall_us, POLICIES))
+    points = RingPoints(FakeClockEnv(), MemoryStore(FakeClockEnv().wall_us, POLICIES))
     for metric, incoming in [
         ("../manifest", some([1])),
         (A, Incoming([1 << 63], [1.0], 1)),

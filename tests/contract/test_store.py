@@ -15,7 +15,7 @@ import pytest
 from core.errors import Conflict, NotFound, PreconditionFailed, Refused
 from core.limits import INLINE_BYTES_MAX, STRIPE_BYTES
 from core.real import RealEnv
-from proxy.encryption.bucket_default import Default
+from proxy.encryption.bucket_default import BucketEncryption
 from store.contract import Store
 from store.record import (
     PARTS,
@@ -23,11 +23,11 @@ from store.record import (
     UPLOADS,
     BodyDigest,
     Draft,
-    Found,
     ListQuery,
     ObjectName,
     ObjectRecord,
     PartMark,
+    StoredObject,
 )
 from tests.model.memory_store import MemoryStore, select
 from tests.support.encrypted_store import Judged, encrypted
@@ -56,7 +56,9 @@ def on_store(request: pytest.FixtureRequest, tmp_path: Path) -> OnStore:
     async def on_encrypted(work: Work) -> Any:
         async with LocalCluster(tmp_path) as local:
             await local.store.create_container(A, C, policy=None, change={})
-            return await work(cast("Store", Judged(encrypted(local.store, local.env, Default()))))
+            return await work(
+                cast("Store", Judged(encrypted(local.store, local.env, BucketEncryption())))
+            )
 
     runner = {"cluster": on_cluster, "model": on_model, "encrypted": on_encrypted}[request.param]
     return lambda work: asyncio.run(runner(work))
@@ -71,7 +73,7 @@ async def pieces(data: bytes, size: int = 100_000) -> AsyncIterator[bytes]:
         yield data[start : start + size]
 
 
-async def put(store: Store, target: ObjectName, data: bytes = b"", **options: Any) -> Found:
+async def put(store: Store, target: ObjectName, data: bytes = b"", **options: Any) -> StoredObject:
     check = options.pop("check", None)
     draft = Draft(
         options.pop("content_type", "text/plain"), options.pop("attributes", {}), **options
@@ -79,7 +81,9 @@ async def put(store: Store, target: ObjectName, data: bytes = b"", **options: An
     return await store.put_object(target, pieces(data), lambda _: draft, check=check)
 
 
-async def body_of(store: Store, found: Found, start: int = 0, length: int | None = None) -> bytes:
+async def body_of(
+    store: Store, found: StoredObject, start: int = 0, length: int | None = None
+) -> bytes:
     return b"".join([bytes(piece) async for piece in store.read(found, start, length)])
 
 
@@ -826,7 +830,7 @@ def test_a_container_may_have_long_attributes(on_store: OnStore) -> None:
 # -- storage policies of single objects --------------------------------------------------------------
 
 
-def lies_in(found: Found, policy: int) -> bool:
+def lies_in(found: StoredObject, policy: int) -> bool:
     """The model and what is encrypted have no blobs to look at, or too few bytes for any."""
     return all(extent.policy == policy for extent in found.record.manifest)
 
@@ -849,7 +853,7 @@ def test_an_object_is_written_to_the_policy_that_is_asked_for(on_store: OnStore)
         work = put_with(store, policy="none")
         await refused(work, Refused, "NoSuchPolicy")
 
-    def put_with(store: Store, policy: str) -> Awaitable[Found]:
+    def put_with(store: Store, policy: str) -> Awaitable[StoredObject]:
         return store.put_object(where("c"), pieces(b""), lambda _: Draft("", {}), policy=policy)
 
     on_store(work)

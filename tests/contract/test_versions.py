@@ -22,7 +22,7 @@ from store.object_lock import (
     bucket_attribute,
     retention,
 )
-from store.record import Draft, Found, ListQuery, ObjectRecord
+from store.record import Draft, ListQuery, ObjectRecord, StoredObject
 from tests.contract.test_store import A, C, OnStore, body_of, on_store, put, read, refused, where
 
 __all__ = ["on_store"]
@@ -305,7 +305,9 @@ def test_writers_at_once_lose_no_version(on_store: OnStore) -> None:
 
     async def work(store: Store) -> None:
         await enable(store)
-        made: list[Found] = await asyncio.gather(*(put(store, K, b"%d" % n) for n in range(12)))
+        made: list[StoredObject] = await asyncio.gather(
+            *(put(store, K, b"%d" % n) for n in range(12))
+        )
         assert {row[1] for row in await told(store)} == {one.record.version_id for one in made}
         for number, one in enumerate(made):
             found = await store.get_object(K, version_id=one.record.version_id)

@@ -12,7 +12,7 @@ from core.http.message import Request
 from dashboard.login import TOKENS
 from dashboard.pages.storage.lifecycle import rule_of
 from dashboard.pages.storage.s3_client import element
-from dashboard.request_context import Visit, sent
+from dashboard.request_context import PageRequest, sent
 from tests.dashboard.test_people import let_in
 from tests.dashboard.visitor import Seen
 from tests.support.console_harness import ConsoleSite, Person
@@ -390,7 +390,7 @@ def test_a_reader_is_offered_nothing_that_is_refused(site: ConsoleSite, admin: P
     assert keys.values("//form[@action='/console/keys']") == []
     headers = {"x-auth-token": reader.token, "x-subject-token": reader.token}
     told = site.run(
-        Visit(site.site, Request("GET", "/", "", {}), {}).ask("GET", TOKENS, headers=headers)
+        PageRequest(site.site, Request("GET", "/", "", {}), {}).ask("GET", TOKENS, headers=headers)
     )
     user = told.body["token"]["user"]["id"]
     path = f"/identity/v3/users/{user}/credentials/OS-EC2"

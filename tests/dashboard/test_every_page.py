@@ -15,7 +15,7 @@ from dashboard import failures
 from dashboard.app import PAGES
 from dashboard.pages.storage.buckets import Row
 from dashboard.render import bare, pack
-from dashboard.request_context import Site, Visit
+from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.session import Session
 from tests.support.console_harness import ConsoleSite, Person
 
@@ -93,7 +93,7 @@ def test_a_long_list_is_light() -> None:
         "more": "",
         "path": [("b", "")],
     }
-    visit = Visit(cast("Site", None), request, {})
+    visit = PageRequest(cast("ConsoleContext", None), request, {})
     page = bare(
         visit,
         "bucket.html",

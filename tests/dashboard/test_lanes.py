@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from dashboard.charts.network_topology import Thing, drawn, ordered, things, width
+from dashboard.charts.network_topology import TopologyNode, drawn, ordered, topology_nodes, width
 
 
 def network(name: str, *, outside: bool = False) -> dict[str, Any]:
@@ -29,7 +29,7 @@ def test_answers_become_things() -> None:
         port("network:dhcp", "dhcp", "own", "10.0.0.2"),
         port("compute:nova", "s", "own", "10.0.0.3"),
     ]
-    found = things(
+    found = topology_nodes(
         [network("own"), network("world", outside=True)],
         [{"id": "r", "name": "way", "external_gateway_info": gateway}],
         ports,
@@ -44,8 +44,8 @@ def test_answers_become_things() -> None:
     ]
 
 
-def lane(kind: str, name: str, *places: str) -> Thing:
-    return Thing(kind, name, name, {place: [] for place in places or (name,)})
+def lane(kind: str, name: str, *places: str) -> TopologyNode:
+    return TopologyNode(kind, name, name, {place: [] for place in places or (name,)})
 
 
 def test_lanes_begin_at_their_network_and_end_with_the_last_on_it() -> None:
@@ -77,7 +77,7 @@ def test_who_is_on_no_network_that_is_seen_comes_last() -> None:
     found = [
         lane("network", "b"),
         lane("server", "hidden", "theirs"),
-        Thing("server", "x", "x", {}),
+        TopologyNode("server", "x", "x", {}),
         lane("network", "a"),
     ]
     assert [one.name for one in ordered(found)] == ["a", "b", "hidden", "x"]

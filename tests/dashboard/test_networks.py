@@ -12,7 +12,7 @@ import pytest
 import sqlalchemy as sa
 
 from core.errors import Refused
-from dashboard.pages.network.security_groups import rule_from_form, what, whence
+from dashboard.pages.network.security_groups import describe_rule, rule_from_form, whence
 from tests.support.console_harness import ConsoleSite, Person
 
 API_CALLS_MAX = 6
@@ -170,7 +170,7 @@ def test_rules_in_words() -> None:
 
     given = [("tcp", 22, 22), ("tcp", 22, 23), ("udp", 53, 53), ("udp",), ("icmp",), (None,)]
     words = ["SSH", "TCP 22 to 23", "UDP 53", "All UDP", "Ping", "Everything"]
-    assert [what(rule(*one)) for one in given] == words
+    assert [describe_rule(rule(*one)) for one in given] == words
     other = {"remote_group_id": "g", "remote_ip_prefix": None, "ethertype": "IPv4"}
     assert whence(other, {}) == "servers in another group"
     assert whence({**other, "remote_group_id": None}, {}) == "anywhere (IPv4)"

@@ -11,7 +11,7 @@ from blockd.db import snapshots, volumes
 from core.http.message import Request
 from dashboard.pages.compute.servers import DETACH_S, detaching
 from dashboard.pages.storage.volumes import past_of
-from dashboard.request_context import Visit
+from dashboard.request_context import PageRequest
 from tests.support.console_harness import ConsoleSite, Person
 from volume.contract import BLOCK_BYTES, BLOCK_STORAGE
 
@@ -117,7 +117,7 @@ def test_the_page_looks_again_while_something_is_under_way(site: ConsoleSite) ->
         site.run(put(snapshots.TABLE, status, snapshots.TABLE.c.volume_id == volume))
         assert bool(admin.get(place).values(again)) == (status == "creating")
     site.run(put(volumes.TABLE, "in-use", volumes.TABLE.c.id == volume))
-    after = f"{place}?{detaching(Visit(site.site, Request('GET', '/', '', {}), {}), volume)}"
+    after = f"{place}?{detaching(PageRequest(site.site, Request('GET', '/', '', {}), {}), volume)}"
     page = admin.get(after)
     assert ("busy detaching" in page.main, page.values(again)) == (True, ["3"])
     site.env.advance(DETACH_S + 1)

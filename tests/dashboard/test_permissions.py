@@ -18,7 +18,7 @@ from dashboard.pages.storage.permissions import (
     with_statement,
     without_statement,
 )
-from proxy.access.decision import Question, decide
+from proxy.access.decision import AccessRequest, decide
 from proxy.access.principal import ANONYMOUS
 from proxy.access.public_access_block import ALL, ATTRIBUTE
 
@@ -94,7 +94,7 @@ def test_what_is_open_is_said_to_be(given: list[dict[str, Any]], blocked: bool) 
     attributes = {"s3:policy": policy_of(*given)} if given else {}
     if blocked:
         attributes[ATTRIBUTE] = ALL.encoded()
-    question = Question(ANONYMOUS, "s3:GetObject", "AUTH_" + "a" * 32, "pictures", "a/b")
+    question = AccessRequest(ANONYMOUS, "s3:GetObject", "AUTH_" + "a" * 32, "pictures", "a/b")
     rules = Rules(policy_of(*given), block=SWITCHES if blocked else frozenset())
     lines = lines_of(rules, "pictures", {})
     is_open = decide(question, attributes, {}).allowed

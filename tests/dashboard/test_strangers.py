@@ -13,11 +13,11 @@ import pytest
 
 from core.api.client import Client
 from core.http.message import Request, Response
-from dashboard.login_links import MOST_OF_ONE, Tickets
+from dashboard.login_links import MOST_OF_ONE, LoginLinks
 from dashboard.pages.network.networks import free_range
 from dashboard.pages.storage.buckets import path_to
 from dashboard.render import TEMPLATES
-from dashboard.request_context import Site, Visit
+from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.session import Session
 from tests.dashboard.visitor import Visitor
 from tests.support.console_harness import ConsoleSite, Person
@@ -120,7 +120,7 @@ def test_tickets_are_nobody_elses_to_end() -> None:
 
     async def work(world: World) -> None:
         env = world.env()
-        tickets = Tickets(env)
+        tickets = LoginLinks(env)
         victim, other = Session("t", "v", "", "", ""), Session("u", "o", "", "", "")
         wanted = tickets.make(victim)
         many = [tickets.make(other) for _ in range(500)]
@@ -142,11 +142,13 @@ def test_apis_know_where_the_browser_is() -> None:
         async def answer(request: Request) -> Response:
             return Response(200, (), json.dumps(request.site).encode())
 
-        site = Site(
-            world.env(), answer, Client("http://127.0.0.1"), "", 8080, "", Tickets(world.env())
+        site = ConsoleContext(
+            world.env(), answer, Client("http://127.0.0.1"), "", 8080, "", LoginLinks(world.env())
         )
         request = Request("GET", "/console/servers", "", {b"host": b"cloud.test"})
         request.scheme = "https"
-        assert (await Visit(site, request, {}).ask("GET", "/compute")).body == "https://cloud.test"
+        assert (
+            await PageRequest(site, request, {}).ask("GET", "/compute")
+        ).body == "https://cloud.test"
 
     run(work)

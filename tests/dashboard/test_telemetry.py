@@ -12,7 +12,7 @@ import pytest
 
 from core.api.client import Reply
 from core.api.context import RequestContext
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.auth.policy import Policy
 from core.auth.service_token import SERVICE
 from core.telemetry.traffic import Report
@@ -126,7 +126,7 @@ def test_a_volume_leads_to_its_drawings(site: ConsoleSite) -> None:
 def test_a_page_draws_what_passes_both_doors_of_a_bucket(tmp_path: Path) -> None:
     """And nothing of what is refused."""
     with contextlib.closing(ConsoleSite(tmp_path, objects=True)) as site:
-        person, objects, apps = Person(site, "demo", "demo"), site.objects, LocalApps()
+        person, objects, apps = Person(site, "demo", "demo"), site.objects, InProcessClient()
         assert objects is not None
         apps.add(*site.plane.apps)
         project = site.ask(person, "GET", "/identity/v3/auth/projects").body["projects"][0]["id"]

@@ -173,7 +173,7 @@ def check_derived(device: Device, state: State) -> None:
 
 def check_tallies(device: Device) -> None:
     """What the index says of each partition follows from the rows it counts."""
-    pieces: dict[bytes, rows.Tally] = defaultdict(rows.Tally)
+    pieces: dict[bytes, rows.PartitionDigest] = defaultdict(rows.PartitionDigest)
     for key, value in device.index.scan(rows.BLOB_TABLE, b"C"):
         row, partition = rows.unpack_blob(value), int.from_bytes(key[1:5], "big")
         if row.bad:
@@ -181,14 +181,14 @@ def check_tallies(device: Device) -> None:
         where = rows.piece_tally_key(row.policy, partition, key[-1])
         count, size, digest = pieces[where]
         folded = rows.fold(digest, rows.piece_digest(key[5:-1]))
-        pieces[where] = rows.Tally(count + 1, size + row.body_bytes, folded)
-    ranges: dict[bytes, rows.Tally] = defaultdict(rows.Tally)
+        pieces[where] = rows.PartitionDigest(count + 1, size + row.body_bytes, folded)
+    ranges: dict[bytes, rows.PartitionDigest] = defaultdict(rows.PartitionDigest)
     for range_id in device.ranges():
         stats = device.stats(range_id)
         where = rows.range_tally_key(device.partition_of(range_id))
         count, size, digest = ranges[where]
         folded = rows.fold(digest, rows.range_digest(range_id, stats))
-        ranges[where] = rows.Tally(count + (not stats.empty), size + stats.held, folded)
+        ranges[where] = rows.PartitionDigest(count + (not stats.empty), size + stats.held, folded)
     for table, counted in ((rows.PIECE_TALLY_TABLE, pieces), (rows.RANGE_TALLY_TABLE, ranges)):
         found = device.index.scan(table, rows.after_table(table))
         told = {key: rows.unpack_tally(value) for key, value in found}

@@ -33,12 +33,12 @@ from store.record import (
     ContainerRecord,
     ContainerRow,
     Draft,
-    Found,
     ListQuery,
     ObjectName,
     ObjectPage,
     ObjectRecord,
     ObjectRow,
+    StoredObject,
     VersionPage,
     VersionRow,
     Versions,
@@ -317,7 +317,7 @@ class MemoryStore:
         attributes = self._containers[where.account, where.container].attributes
         return attributes.get("versioning", "") if where.space == OBJECTS else ""
 
-    def _put(self, where: ObjectName, record: ObjectRecord, body: bytes) -> Found:
+    def _put(self, where: ObjectName, record: ObjectRecord, body: bytes) -> StoredObject:
         version = b"%016d" % next(self._count)
         state = self._versioning(where)
         kept: list[Entry] = []
@@ -343,24 +343,28 @@ class MemoryStore:
                 attributes = with_default(attributes, container, self._clock())
             record = msgspec.structs.replace(record, versions=versions, attributes=attributes)
         self._keep(where, [Entry(record, body, version), *kept])
-        return Found(where, record, body, version)
+        return StoredObject(where, record, body, version)
 
-    async def get_object(self, where: ObjectName, *, version_id: bytes | None = None) -> Found:
+    async def get_object(
+        self, where: ObjectName, *, version_id: bytes | None = None
+    ) -> StoredObject:
         entry = self._require(where, version_id)
-        return Found(where, entry.record, entry.body, entry.version)
+        return StoredObject(where, entry.record, entry.body, entry.version)
 
     async def read(
-        self, found: Found, start: int = 0, length: int | None = None
+        self, found: StoredObject, start: int = 0, length: int | None = None
     ) -> AsyncIterator[bytes]:
         end = len(found.inline) if length is None else start + length
         for offset in range(start, end, 65536):
             await asyncio.sleep(0)
             yield found.inline[offset : min(end, offset + 65536)]
 
-    def near(self, found: Found) -> None:
+    def near(self, found: StoredObject) -> None:
         del found
 
-    async def read_stretches(self, wanted: Sequence[tuple[Found, int, int]]) -> list[Buffer | None]:
+    async def read_stretches(
+        self, wanted: Sequence[tuple[StoredObject, int, int]]
+    ) -> list[Buffer | None]:
         return [found.inline[start : start + length] for found, start, length in wanted]
 
     def _check(self, where: ObjectName, check: Check | None) -> None:
@@ -391,7 +395,7 @@ class MemoryStore:
         check: Check | None = None,
         hashed: bool = True,
         policy: str = "",
-    ) -> Found:
+    ) -> StoredObject:
         self._check_policy(policy)
         self._check(where, check)
         data = b"".join([chunk async for chunk in body])
@@ -409,7 +413,7 @@ class MemoryStore:
         check: Check | None = None,
         series: str = "",
         stored: Callable[[], None] | None = None,
-    ) -> Found:
+    ) -> StoredObject:
         del series, stored
         if draft.etag is None:
             raise Refused("EtagRequired", "a body stored at once needs an ETag")
@@ -418,13 +422,13 @@ class MemoryStore:
 
     async def copy_object(
         self,
-        source: Found,
+        source: StoredObject,
         where: ObjectName,
         draft: Draft,
         *,
         check: Check | None = None,
         policy: str | None = None,
-    ) -> Found:
+    ) -> StoredObject:
         self._check_policy(policy or "")
         known = [entry.record for entry in self._all(where)]
         if source.where == where and source.record not in (
@@ -439,14 +443,14 @@ class MemoryStore:
     async def compose_object(
         self,
         where: ObjectName,
-        pieces: Sequence[tuple[Found, int, int]],
+        pieces: Sequence[tuple[StoredObject, int, int]],
         draft: Draft,
         *,
         check: Check | None = None,
         adopt: bool = False,
         request_id: bytes = b"",
         policy: str = "",
-    ) -> Found:
+    ) -> StoredObject:
         del adopt
         self._check_policy(policy)
         if draft.etag is None:
@@ -469,7 +473,7 @@ class MemoryStore:
         self._done.add(request_id)
         return not known
 
-    async def own_blobs(self, found: Found) -> None:
+    async def own_blobs(self, found: StoredObject) -> None:
         del found
 
     async def update_object(
@@ -481,7 +485,7 @@ class MemoryStore:
         version_id: bytes | None = None,
         bypass_lock: bool = False,
         unless_locked: bool = False,
-    ) -> Found:
+    ) -> StoredObject:
         entry = self._require(where, version_id)
         draft, old = change(entry.record), entry.record
         container = self._containers[where.account, where.container].attributes
@@ -498,7 +502,7 @@ class MemoryStore:
             record = msgspec.structs.replace(record, modified_us=old.modified_us)
         new = Entry(record, entry.body, b"%016d" % next(self._count))
         self._keep(where, [new if one is entry else one for one in self._all(where)])
-        return Found(where, record, entry.body, new.version)
+        return StoredObject(where, record, entry.body, new.version)
 
     async def move_object(
         self,

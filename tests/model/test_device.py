@@ -21,7 +21,7 @@ from objectd.device import FULL_RESERVE_BYTES, Device, DeviceIdentity
 from objectd.index.memory import MemoryIndex
 from objectd.log.hints import HintWriter, hint_path
 from objectd.maintenance import compact
-from sim.disk import Platter, SimDisk
+from sim.disk import DiskState, SimDisk
 from sim.env import SimEnv
 from sim.faults import quiet
 from sim.loop import SimLoop
@@ -89,7 +89,7 @@ class DeviceHistory(RuleBasedStateMachine):
 
     @initialize(seed=st.integers(0, 2**32))
     def make(self, seed: int) -> None:
-        self.platter = Platter(random.Random(seed), quiet(), CAPACITY)
+        self.platter = DiskState(random.Random(seed), quiet(), CAPACITY)
         self.index = MemoryIndex()
         self.env = SimEnv(self.loop, random.Random(seed))
         self.open()

@@ -16,7 +16,7 @@ from objectd.index import rows
 from objectd.index.listing import Pager, list_page
 from objectd.index.memory import MemoryIndex
 from objectd.index.rows import RegisterRow
-from objectd.log.record import Place
+from objectd.log.record import LogPosition
 from store.majority import Majority, plain
 from store.ranges import ListedRow, _Merge
 from store.record import ListQuery
@@ -77,7 +77,7 @@ def put(index: MemoryIndex, name: str, version: int, *, live: bool, damaged: boo
         1,
         0,
         bytes(16),
-        Place(1, 0, 1),
+        LogPosition(1, 0, 1),
         len(summary),
         0,
         0,

@@ -16,7 +16,7 @@ from objectd.device import Device, DeviceIdentity
 from objectd.index.memory import MemoryIndex
 from objectd.log import record as records
 from objectd.state import DeviceState, save_state
-from sim.disk import Platter, SimDisk
+from sim.disk import DiskState, SimDisk
 from sim.faults import quiet
 from tests.model.device_state import Kept, State, check_derived, state_of
 from tests.support.virtual_time import World, run
@@ -43,7 +43,7 @@ class Built:
         ahead_bytes: int = 0,
         closed: bool = False,
     ) -> None:
-        self.platter = Platter(random.Random(1), quiet())
+        self.platter = DiskState(random.Random(1), quiet())
         self.platter.ahead_bytes = ahead_bytes
         self.states = [State()]
         self.starts: list[int] = []
@@ -79,7 +79,7 @@ class Built:
 
     def recover(self, data: bytes, segment: str = SEGMENT, unreadable: range = range(0)) -> Device:
         """A device on these bytes, its index lost. Recovering it twice must change nothing."""
-        platter = Platter(random.Random(1), quiet())
+        platter = DiskState(random.Random(1), quiet())
         platter.unreadable[segment] = unreadable
         platter.files = {path: bytearray(content) for path, content in self.platter.files.items()}
         platter.files[segment] = bytearray(data)
@@ -512,7 +512,7 @@ def test_the_index_of_another_log_is_made_again() -> None:
 @pytest.mark.parametrize("more", [False, True])
 def test_no_record_is_lost_for_being_taken_for_another_kind(kind: int, more: bool) -> None:
     """A blob, or a list of them, may be passed over in silence; a promise and a register may not, even when `more` is wrong."""
-    platter = Platter(random.Random(1), quiet())
+    platter = DiskState(random.Random(1), quiet())
 
     async def work(world: World) -> None:
         device = Device(world.env(), SimDisk(platter), MemoryIndex(), IDENTITY)

@@ -11,7 +11,7 @@ import pytest
 
 from blockd.db import attachments
 from core.sql import rows
-from tests.support.compute_harness import ComputeSite
+from tests.support.compute_harness import ComputeHarness
 
 CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}
 
@@ -19,7 +19,7 @@ CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}
 class Attaching:
     """A server has been asked to take a volume."""
 
-    def __init__(self, site: ComputeSite) -> None:
+    def __init__(self, site: ComputeHarness) -> None:
         self.site, self.server, self.volume = site, site.boot()["id"], site.volumes.add().id
         wanted = {"volumeAttachment": {"volumeId": self.volume}}
         path = f"/servers/{self.server}/os-volume_attachments"
@@ -41,7 +41,7 @@ class Attaching:
 
 @pytest.fixture
 def one(tmp_path: Path) -> Iterator[Attaching]:
-    with contextlib.closing(ComputeSite(tmp_path)) as site:
+    with contextlib.closing(ComputeHarness(tmp_path)) as site:
         yield Attaching(site)
 
 

@@ -12,15 +12,15 @@ import pytest
 from core.sql.database import Connection
 from networkd.contract import HostReport
 from networkd.hostsync.hosts import look, record
-from tests.support.compute_harness import ComputeSite
+from tests.support.compute_harness import ComputeHarness
 
 NETWORKING = "/network/v2.0"
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[ComputeSite]:
+def site(tmp_path: Path) -> Iterator[ComputeHarness]:
     """Compute on real networks, with hosts in memory."""
-    made = ComputeSite(tmp_path)
+    made = ComputeHarness(tmp_path)
     yield made
     made.close()
 
@@ -30,7 +30,7 @@ def addresses(server: dict[str, Any]) -> list[str]:
     return [one["addr"] for held in server["addresses"].values() for one in held]
 
 
-def test_a_port_deleted_under_a_server_takes_the_interface_along(site: ComputeSite) -> None:
+def test_a_port_deleted_under_a_server_takes_the_interface_along(site: ComputeHarness) -> None:
     """The next server may have the address, and the first one can still be shelved and come back."""
     first = site.boot()
     (address,) = addresses(first)
@@ -45,7 +45,7 @@ def test_a_port_deleted_under_a_server_takes_the_interface_along(site: ComputeSi
     assert site.status(first["id"]) == "ACTIVE"
 
 
-def test_a_port_is_one_server_s(site: ComputeSite) -> None:
+def test_a_port_is_one_server_s(site: ComputeHarness) -> None:
     """The second one that asks for it is refused at once, and its end does not take the port from the first."""
     port = site.networks.add()
     wanted = [{"port": port.id}]
@@ -58,7 +58,9 @@ def test_a_port_is_one_server_s(site: ComputeSite) -> None:
     assert site.networks.ports[port.id].device_id == first
 
 
-def test_the_address_of_a_machine_that_may_still_run_is_given_to_nobody(site: ComputeSite) -> None:
+def test_the_address_of_a_machine_that_may_still_run_is_given_to_nobody(
+    site: ComputeHarness,
+) -> None:
     """Its server is deleted while the host is cut off; once the host has heard of it, the address is free."""
     first = site.boot()
     host, networks = first["OS-EXT-SRV-ATTR:host"], site.networks
@@ -86,7 +88,7 @@ def test_the_address_of_a_machine_that_may_still_run_is_given_to_nobody(site: Co
 
 @pytest.mark.parametrize("cut_off", [True, False])
 def test_the_address_of_a_users_port_outlives_it_while_the_machine_may_run(
-    site: ComputeSite, *, cut_off: bool
+    site: ComputeHarness, *, cut_off: bool
 ) -> None:
     """The server is deleted, then its port, as Terraform and Heat do. A host that has said that the machine is gone is not waited for."""
     networks, port = site.networks, site.networks.add()

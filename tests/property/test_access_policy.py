@@ -12,7 +12,7 @@ from core.errors import Refused
 from proxy.access import policy
 from proxy.access.actions import ACTIONS
 from proxy.access.condition import KEYS, OPERATORS
-from proxy.access.decision import Question, decide, needs_object
+from proxy.access.decision import AccessRequest, decide, needs_object
 from proxy.access.pattern import continues, matches, wildcards
 from proxy.access.principal import ANONYMOUS, Principal, canonical_id
 
@@ -81,7 +81,7 @@ OBJECTS = st.one_of(
     ),
 )
 QUESTIONS = st.builds(
-    lambda who, action, context: Question(who, action, "AUTH_own", "b", "k" if ACTIONS[action] == "object" else "", context),
+    lambda who, action, context: AccessRequest(who, action, "AUTH_own", "b", "k" if ACTIONS[action] == "object" else "", context),
     st.sampled_from(PEOPLE),
     st.sampled_from(sorted(ACTIONS)),
     st.dictionaries(st.sampled_from(sorted(KEYS)), st.lists(VALUES, max_size=2), max_size=3),

@@ -13,7 +13,7 @@ from core.api.app import decode_body
 from core.api.fault import Fault
 from core.api.query import Query, page_of
 from core.api.route import PUBLIC, Route, RouteTable
-from core.api.schema import Shape
+from core.api.schema import ObjectSchema
 from core.http.server import Request
 
 JSON = st.recursive(
@@ -100,14 +100,14 @@ def test_pages_join_up_to_the_whole(limit, count):
     assert seen == [row["id"] for row in rows]
 
 
-THING = Shape(
+THING = ObjectSchema(
     {
         "name": schema.NAME,
         "enabled": schema.boolean,
         "count": schema.integer(0, 9),
         "kind": schema.choice("a", "b"),
         "tags": schema.array(schema.text(1, 3), most=2, unique=True),
-        "more": schema.nullable(schema.plain_object),
+        "more": schema.nullable(schema.any_object),
         "url": schema.URL,
     },
     ["name"],

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from authd.assignment.assignments import Assignment, World, effective
+from authd.assignment.assignments import Assignment, AssignmentGraph, effective
 
 USERS, GROUPS, PROJECTS, ROLES = ("u1", "u2"), ("g1", "g2"), ("p1", "p2"), ("r1", "r2", "r3", "r4")
 GRANTS = st.lists(
@@ -38,7 +38,7 @@ GRANTS = st.lists(
     max_size=8,
 )
 WORLDS = st.builds(
-    World,
+    AssignmentGraph,
     st.fixed_dictionaries({name: st.sets(st.sampled_from(USERS)) for name in GROUPS}),
     st.just({"d": PROJECTS, "p1": ["p2"]}),
     st.dictionaries(st.sampled_from(ROLES), st.sets(st.sampled_from(ROLES))),
@@ -48,7 +48,7 @@ WORLDS = st.builds(
 
 @given(GRANTS, WORLDS)
 def test_effective_assignments_are_of_persons_in_places_and_never_twice(
-    grants: list[Assignment], world: World
+    grants: list[Assignment], world: AssignmentGraph
 ) -> None:
     """Cycles of implied roles end, domain roles are left out, and nothing comes from nowhere."""
     found = effective(grants, world)
@@ -67,6 +67,8 @@ def test_effective_assignments_are_of_persons_in_places_and_never_twice(
 
 
 @given(GRANTS, WORLDS)
-def test_more_grants_never_take_effect_away(grants: list[Assignment], world: World) -> None:
+def test_more_grants_never_take_effect_away(
+    grants: list[Assignment], world: AssignmentGraph
+) -> None:
     """Each grant adds on its own."""
     assert set(effective(grants[1:], world)) <= set(effective(grants, world))

@@ -12,8 +12,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from core.api.route import Route
-from core.api.schema import Shape
-from tests.support.identity_harness import ADMIN_PROJECT, IdentitySite
+from core.api.schema import ObjectSchema
+from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness
 
 LEAVES = st.one_of(
     st.none(),
@@ -42,16 +42,16 @@ SEGMENTS = st.one_of(
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentitySite]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentityHarness]:
     """One for all examples: what one of them breaks, the next should survive."""
-    made = IdentitySite(tmp_path_factory.mktemp("fuzz"))
+    made = IdentityHarness(tmp_path_factory.mktemp("fuzz"))
     yield made
     made.close()
 
 
 def like(shape: Any) -> st.SearchStrategy[Any]:
     """Bodies that have a shape's attributes with fitting or absurd values."""
-    if not isinstance(shape, Shape):
+    if not isinstance(shape, ObjectSchema):
         return VALUES
     attributes = {name: like(check) for name, check in shape.attributes.items()}
     needed = {name: attributes.pop(name) for name in shape.required if name in attributes}
@@ -69,7 +69,7 @@ def path_of(data: st.DataObject, route: Route) -> str:
 
 @settings(max_examples=400, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.data())
-def test_no_request_is_an_internal_error(site: IdentitySite, data: st.DataObject) -> None:
+def test_no_request_is_an_internal_error(site: IdentityHarness, data: st.DataObject) -> None:
     """Any body, path and query, by an administrator: answered with less than 500, in OpenStack's form."""
     # that of OAuth 2.0 answers in a form of its own (RFC 6749)
     routes = [route for route in site.app.table.routes if "OS-OAUTH2" not in route.path]

@@ -18,7 +18,7 @@ from blockd.backup.manifest import CHUNK_BYTES, Chunk, Manifest
 from core.api.fault import Fault
 from core.errors import Corrupt
 from imaged import locations
-from tests.support.block_harness import BlockSite
+from tests.support.block_harness import BlockStorageHarness
 
 JSON = st.recursive(
     st.one_of(
@@ -128,9 +128,9 @@ def test_a_manifest_that_is_not_whole_is_refused(noise, place, bit):
 
 
 @pytest.fixture(scope="module")
-def site() -> Iterator[BlockSite]:
+def site() -> Iterator[BlockStorageHarness]:
     with tempfile.TemporaryDirectory() as directory:
-        made = BlockSite(Path(directory))
+        made = BlockStorageHarness(Path(directory))
         made.settles = False
         yield made
         made.close()

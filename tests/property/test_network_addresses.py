@@ -17,7 +17,7 @@ from networkd.api import listing
 from networkd.contract import HostState
 from networkd.hostsync.desired_state import Rows, compose
 from networkd.ipam.addresses import (
-    Asking,
+    AddressRequest,
     Space,
     allocate,
     check_pools,
@@ -102,7 +102,7 @@ def test_no_address_is_given_twice(
             net = chance.choice(nets)
             requested = [{"ip_address": str(net[chance.randrange(net.num_addresses)])}]
         try:
-            chosen = allocate(spaces, taken, requested, Asking("n", MAC))
+            chosen = allocate(spaces, taken, requested, AddressRequest("n", MAC))
         except Fault:
             continue
         for one in chosen:
@@ -118,10 +118,10 @@ def test_all_addresses_of_the_pools_can_be_had(net: Any) -> None:
     """One after the other, until none is left."""
     spaces, taken = [space(net)], {"s": set[int]()}
     for _ in range(net.num_addresses - 3):
-        (one,) = allocate(spaces, taken, None, Asking("n", MAC))
+        (one,) = allocate(spaces, taken, None, AddressRequest("n", MAC))
         taken["s"].add(number(one.address))
     with pytest.raises(Fault) as refused:
-        allocate(spaces, taken, None, Asking("n", MAC))
+        allocate(spaces, taken, None, AddressRequest("n", MAC))
     assert refused.value.status == 409
 
 

@@ -12,12 +12,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from networkd import dhcp_options
-from networkd.plan.host_config import Ground
+from networkd.plan.host_config import HostConfig
 from networkd.plan.state import plan
 from networkd.protocols import NUMBERS
-from tests.support.network_harness import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkHarness
 
-GROUND = Ground("rs-12345678", tunnel_address="192.0.2.1", nat=True, name_servers=("192.0.2.53",))
+GROUND = HostConfig(
+    "rs-12345678", tunnel_address="192.0.2.1", nat=True, name_servers=("192.0.2.53",)
+)
 V4, V6 = ("10.1.0.0/31", "10.1.0.0/24", "10.2.0.0/16"), ("2001:db8::/48", "2001:db8:1::/64")
 ADDRESSES = (*V4, *V6, "0.0.0.0/0", "::/0", "10.0.0.9", "10.0.0.77", "2001:db8::9", "224.0.0.5")
 TEXTS = st.text("a1.-,:/[] x", max_size=8) | st.sampled_from(["10.0.0.1", "a.b.", "::1"])
@@ -59,7 +61,7 @@ THINGS: dict[str, dict[str, st.SearchStrategy[Any]]] = {
 class Site(NamedTuple):
     """A service with a guest's port on a host, behind a router with a way out."""
 
-    api: NetworkSite
+    api: NetworkHarness
     always: dict[str, Item]  # what a new thing of a kind must say
     router: str
     forwardings: str
@@ -69,7 +71,7 @@ class Site(NamedTuple):
 def site() -> Iterator[Site]:
     """One for all requests."""
     with tempfile.TemporaryDirectory() as directory:
-        api = NetworkSite(Path(directory))
+        api = NetworkHarness(Path(directory))
         api.host("node1")
         public, (net, subnet) = api.outside(), api.network("10.0.0.0/24")
         router = api.router(subnet, outside=public)

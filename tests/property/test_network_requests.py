@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from tests.support.network_harness import NetworkSite
+from tests.support.network_harness import NetworkHarness
 
 KINDS = {
     "network": "networks",
@@ -92,10 +92,10 @@ ACTIONS = st.sampled_from(
 
 
 @pytest.fixture(scope="module")
-def cloud() -> Iterator[tuple[NetworkSite, dict[str, str]]]:
+def cloud() -> Iterator[tuple[NetworkHarness, dict[str, str]]]:
     """A service with one of everything."""
     with tempfile.TemporaryDirectory() as directory:
-        site = NetworkSite(Path(directory))
+        site = NetworkHarness(Path(directory))
         site.host("node1")
         outside = site.outside()
         net, subnet = site.network()
@@ -125,7 +125,7 @@ def named(value: Any, names: dict[str, str]) -> Any:
 @given(data=st.data())
 @settings(max_examples=200, deadline=None)
 def test_no_request_makes_the_service_fail(
-    cloud: tuple[NetworkSite, dict[str, str]], data: st.DataObject
+    cloud: tuple[NetworkHarness, dict[str, str]], data: st.DataObject
 ) -> None:
     """Bodies of known attributes with any values, made, changed, listed by and acted on."""
     site, names = cloud

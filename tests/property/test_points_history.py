@@ -12,7 +12,7 @@ from meterd.contract import Incoming
 from meterd.points import MemoryPoints, Points
 from meterd.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import MovableEnv
+from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
 
 METRICS = [f"{number}0000000-0000-4000-8000-000000000000" for number in range(4)]
@@ -36,7 +36,7 @@ async def all_of(points: Points) -> dict[str, Any]:
 @given(st.lists(st.tuples(st.integers(0, 1), STEP), max_size=25))
 def test_two_processes_and_the_model_agree(history: list[tuple[int, tuple[str, Any]]]) -> None:
     async def work() -> None:
-        env, model = MovableEnv(), MemoryPoints()
+        env, model = FakeClockEnv(), MemoryPoints()
         store = MemoryStore(env.wall_us, POLICIES)
         processes = [RingPoints(env, store), RingPoints(env, store)]
         for who, (step, given_) in history:

@@ -10,7 +10,7 @@ from core.rpc.frame import Frame
 from objectd import wire
 from store import propose
 from store.majority import plain
-from store.propose import Blocked, Fenced, Seen
+from store.propose import Blocked, Fenced, QuorumValue
 
 COUNTS = (1, 2, 3, 4, 5)
 BALLOTS = [ZERO, *(make_ballot(0, n, 1) for n in range(1, 4))]
@@ -19,10 +19,10 @@ SUMMARY, META, INLINE = b"sum", b"meta meta", b"inline"
 
 def held_frame(ballot: bytes, want: int, *, spoiled: bool) -> Frame:
     if ballot == ZERO:
-        return Frame(0, 0, wire.OK, 0, 0, wire.encode(wire.Held()), b"")
+        return Frame(0, 0, wire.OK, 0, 0, wire.encode(wire.ReplicaState()), b"")
     whole = SUMMARY + META + INLINE + ballot[-8:]
     inline_bytes = len(INLINE) + 8
-    head = wire.Held(
+    head = wire.ReplicaState(
         ballot, wire.LIVE, 1, 0, wire.digest_of(whole), len(SUMMARY), len(META), inline_bytes
     )
     body = {wire.WANT_BALLOT: b"", wire.WANT_META: SUMMARY + META, wire.WANT_ALL: whole}[want]
@@ -67,7 +67,7 @@ def test_a_majority_is_needed_and_the_highest_ballot_counts(round_) -> None:
     if len(yes) * 2 <= count:
         assert isinstance(judged, Blocked)
         return
-    assert isinstance(judged, Seen)
+    assert isinstance(judged, QuorumValue)
     best = max(yes.values())
     assert judged.held.ballot == best
     same = sum(ballot == best for ballot in yes.values())
@@ -81,7 +81,7 @@ def test_a_complete_body_is_the_right_one(round_) -> None:
     """Bytes are taken only from a replica that holds the chosen ballot, and whole bodies are verified."""
     count, replies, wants, _ = round_
     judged = propose.judge_held(replies, plain(count), wants)
-    if not isinstance(judged, Seen) or not judged.complete or judged.held.ballot == ZERO:
+    if not isinstance(judged, QuorumValue) or not judged.complete or judged.held.ballot == ZERO:
         return
     body = bytes(judged.body)
     assert len(body) in {len(SUMMARY + META), len(SUMMARY + META + INLINE) + 8}

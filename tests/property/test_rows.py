@@ -6,15 +6,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from objectd.index import rows
-from objectd.index.rows import BlobRow, RegisterRow, StatsRow, Tally
-from objectd.log.record import Place
+from objectd.index.rows import BlobRow, PartitionDigest, RegisterRow, StatsRow
+from objectd.log.record import LogPosition
 from objectd.wire import NAME_BYTES_MAX
 
 sixteen = st.binary(min_size=16, max_size=16)
 u16 = st.integers(0, 2**16 - 1)
 u32 = st.integers(0, 2**32 - 1)
 u64 = st.integers(0, 2**64 - 1)
-places = st.builds(Place, u32, u64, u32)
+places = st.builds(LogPosition, u32, u64, u32)
 texts = st.text(st.characters(blacklist_categories=("Cs",)), min_size=1, max_size=400)
 names = st.one_of(
     texts.map(str.encode),
@@ -57,12 +57,12 @@ blobs = st.builds(
     BlobRow, places, u32, u32, u64, policy=u16, total=u32, bad=st.booleans(), stamp=u32
 )
 statistics = st.builds(StatsRow, u64, u64, sixteen, sixteen, u64, u64, sixteen)
-tallies = st.builds(Tally, u64, u64, sixteen)
+tallies = st.builds(PartitionDigest, u64, u64, sixteen)
 
 
 @given(blobs, statistics, tallies)
 def test_blob_and_statistics_rows_and_tallies_are_read_back(
-    blob: BlobRow, stats: StatsRow, tally: Tally
+    blob: BlobRow, stats: StatsRow, tally: PartitionDigest
 ) -> None:
     """Round trip."""
     assert rows.unpack_tally(rows.pack_tally(tally)) == tally

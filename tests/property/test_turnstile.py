@@ -7,7 +7,7 @@ import asyncio
 from hypothesis import given
 from hypothesis import strategies as st
 
-from store.keyed_lock import Turnstile
+from store.keyed_lock import KeyedLock
 from tests.support.virtual_time import World, run
 
 visitors = st.lists(
@@ -30,7 +30,7 @@ def test_turns_exclude_each_other_and_come_in_order(plan) -> None:
     served: dict[str, list[int]] = {"a": [], "b": []}
     arrived: dict[str, list[int]] = {"a": [], "b": []}
 
-    async def visit(gate: Turnstile, number: int, key: str, at: int, hold: int, patience: int):
+    async def visit(gate: KeyedLock, number: int, key: str, at: int, hold: int, patience: int):
         await asyncio.sleep(at / 1000 + number / 1e6)
         arrived[key].append(number)
         async with gate.turn(key, patience / 1000):
@@ -42,8 +42,8 @@ def test_turns_exclude_each_other_and_come_in_order(plan) -> None:
             finally:
                 inside[key] -= 1
 
-    async def work(world: World) -> Turnstile:
-        gate = Turnstile()
+    async def work(world: World) -> KeyedLock:
+        gate = KeyedLock()
         tasks = []
         for number, (key, at, hold, gives_up, patience) in enumerate(plan):
             task = world.loop.create_task(visit(gate, number, key, at, hold, patience))
@@ -66,7 +66,7 @@ def test_a_turn_that_does_not_come_in_time_is_refused() -> None:
     """The one who waits gives up; the one who holds goes on."""
 
     async def work(_: World) -> str:
-        gate = Turnstile()
+        gate = KeyedLock()
         async with gate.turn("k", 1):
             try:
                 async with gate.turn("k", 0.1):

@@ -12,7 +12,7 @@ from core.errors import Corrupt
 from volume.block_address import DATA_BLOCKS_MAX, HOLE
 from volume.branch import Row
 from volume.checkpoint import (
-    Place,
+    LeafAddress,
     Root,
     decode_delta,
     decode_root,
@@ -94,11 +94,11 @@ def test_a_delta_reads_back(found: list[Entry]) -> None:
 
 
 parts = st.builds(Part, st.text("abc", min_size=1, max_size=3), st.text("xyz", max_size=3))
-places = st.builds(Place, parts, st.integers(0, 1 << 40), st.integers(0, 1 << 20))
+places = st.builds(LeafAddress, parts, st.integers(0, 1 << 40), st.integers(0, 1 << 20))
 
 
 @given(st.dictionaries(st.integers(0, 1 << 18), places, max_size=10), st.binary(max_size=50))
-def test_a_root_reads_back(found: dict[int, Place], front: bytes) -> None:
+def test_a_root_reads_back(found: dict[int, LeafAddress], front: bytes) -> None:
     """With the place of every leaf."""
     named, rows = pack_places(found)
     root = Root(7, 8, 9, 64, named, rows, b"ledger")

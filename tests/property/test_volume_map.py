@@ -17,7 +17,7 @@ from volume.entry import DATA, MOVE, Entry, Written
 from volume.extent_map import ExtentMap
 from volume.leaf import Leaf
 from volume.log_state import Progress
-from volume.space_accounting import Held, Ledger
+from volume.space_accounting import Ledger, RetainedPosition
 
 LEAF = 16
 BLOCKS = 70
@@ -219,7 +219,7 @@ def test_what_a_kept_position_reads_never_goes(
         ledger.born(number, 1, moved=False)
         ledger.gained(number, 1)
         ledger.lost({number: 1}, number + lives[number])
-    held = [Held(position, max(0, position - behind)) for position, behind in pins]
+    held = [RetainedPosition(position, max(0, position - behind)) for position, behind in pins]
     for number in ledger.removable(held, limit):
         death = number + lives[number]
         assert death <= limit

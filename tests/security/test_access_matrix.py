@@ -22,25 +22,25 @@ from proxy.swift import app as swift_app
 from tests.access.cloud import SERVICES, Cloud, Reply
 from tests.access.things import PLACE
 from tests.api.test_tempest_compute import memory_hosts
-from tests.support.block_harness import BlockSite
-from tests.support.compute_harness import ComputeSite
-from tests.support.identity_harness import IdentitySite
-from tests.support.image_harness import ImageSite
-from tests.support.network_harness import NetworkSite
+from tests.support.block_harness import BlockStorageHarness
+from tests.support.compute_harness import ComputeHarness
+from tests.support.identity_harness import IdentityHarness
+from tests.support.image_harness import ImageHarness
+from tests.support.network_harness import NetworkHarness
 from tests.support.operate_harness import OperateSite
-from tests.support.orchestration_harness import StackSite
+from tests.support.orchestration_harness import OrchestrationHarness
 from tests.support.running_cloud import RunningCloud
 from tests.support.telemetry_harness import MeterSite
 
 ROWS = Path(__file__).parents[1] / "access"
 SITES = {
     "alarming": MeterSite,
-    "compute": ComputeSite,
-    "identity": IdentitySite,
-    "image": ImageSite,
-    "network": NetworkSite,
-    "orchestration": StackSite,
-    "volume": BlockSite,
+    "compute": ComputeHarness,
+    "identity": IdentityHarness,
+    "image": ImageHarness,
+    "network": NetworkHarness,
+    "orchestration": OrchestrationHarness,
+    "volume": BlockStorageHarness,
 }
 READING = {"GET", "HEAD"}
 TWIN = re.compile(r"(/v[0-9.]+)/\{\w+\}")  # perhaps the same operation with the project in its path
@@ -105,7 +105,9 @@ def test_every_changing_operation_has_a_row(tmp_path: Path) -> None:
         (tmp_path / service).mkdir()
         site = site_of(tmp_path / service)
         tables[service] = (
-            site.apps[f"/{service}"].table if isinstance(site, StackSite) else site.app.table
+            site.apps[f"/{service}"].table
+            if isinstance(site, OrchestrationHarness)
+            else site.app.table
         )
         if service == "compute":
             tables["placement"] = RouteTable(placement_routes(site.service))

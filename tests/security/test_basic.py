@@ -12,37 +12,37 @@ import msgspec
 import pytest
 
 import apid.basic_auth
-from authd.authentication import door
+from authd.authentication import authenticator
 from core.api.fault import Fault
 from core.auth.identity import Identity
 from core.errors import Unavailable
 from core.http.server import Request
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[IdentitySite]:
-    made = IdentitySite(tmp_path)
+def site(tmp_path: Path) -> Iterator[IdentityHarness]:
+    made = IdentityHarness(tmp_path)
     yield made
     made.close()
 
 
-def come(site: IdentitySite, name: str, secret: str) -> Identity | int | None:
+def come(site: IdentityHarness, name: str, secret: str) -> Identity | int | None:
     """Who somebody is taken for, or the status that refuses them."""
-    by_token = partial(door, site.authority)("metric-storage", "/prometheus")
+    by_token = partial(authenticator, site.authority)("metric-storage", "/prometheus")
     given = base64.b64encode(f"{name}:{secret}".encode())
     headers = {b"authorization": b"Basic " + given}
     request = Request("GET", "/prometheus/api/v1/query", "", headers)
     try:
         found: Identity | None = site.run(
-            apid.basic_auth.basic_door(site.authority, by_token)(request)
+            apid.basic_auth.basic_authenticator(site.authority, by_token)(request)
         )
     except Fault as fault:
         return fault.status
     return found
 
 
-def credential(site: IdentitySite, **more: Any) -> dict[str, Any]:
+def credential(site: IdentityHarness, **more: Any) -> dict[str, Any]:
     """An application credential of the demo user."""
     user = site.demo("GET", "/v3/auth/tokens", headers={"X-Subject-Token": site.token("demo")})
     path = f"/v3/users/{user.body['token']['user']['id']}"
@@ -52,7 +52,7 @@ def credential(site: IdentitySite, **more: Any) -> dict[str, Any]:
     return {**reply.body["application_credential"], "path": path}
 
 
-def test_an_application_credential_comes_as_its_user(site: IdentitySite) -> None:
+def test_an_application_credential_comes_as_its_user(site: IdentityHarness) -> None:
     made = credential(site, roles=[{"name": "reader"}])
     found = come(site, made["id"], "s3cret")
     assert isinstance(found, Identity)
@@ -63,7 +63,7 @@ def test_an_application_credential_comes_as_its_user(site: IdentitySite) -> None
 
 
 def test_an_access_key_that_access_rules_bind_opens_nothing(
-    site: IdentitySite, monkeypatch: pytest.MonkeyPatch
+    site: IdentityHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As with S3: the rules are about requests with a token, and nobody would look at them here."""
     identity = Identity(user_id="u", project_id="p", roles=("member",))
@@ -79,7 +79,7 @@ def test_an_access_key_that_access_rules_bind_opens_nothing(
 
 
 def test_a_log_in_that_has_to_wait_loses_nothing(
-    site: IdentitySite, monkeypatch: pytest.MonkeyPatch
+    site: IdentityHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A Prometheus sends again after a 503, and drops its samples after 401 and 429."""
 

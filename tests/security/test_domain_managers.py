@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentitySite
+from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness
 
 PASSWORD = "a-password"
 
@@ -15,7 +15,7 @@ PASSWORD = "a-password"
 class Domain:
     """The default domain with a manager, and a project of theirs."""
 
-    def __init__(self, site: IdentitySite) -> None:
+    def __init__(self, site: IdentityHarness) -> None:
         self.site = site
         self.roles = {
             one["name"]: one["id"] for one in site.admin("GET", "/v3/roles").body["roles"]
@@ -53,7 +53,7 @@ class Domain:
 
 @pytest.fixture(scope="module")
 def domain(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Domain]:
-    site = IdentitySite(tmp_path_factory.mktemp("identity"))
+    site = IdentityHarness(tmp_path_factory.mktemp("identity"))
     yield Domain(site)
     site.close()
 

@@ -8,32 +8,32 @@ from typing import Any
 
 import pytest
 
-from tests.support.network_harness import Item, NetworkSite, Reply
+from tests.support.network_harness import Item, NetworkHarness, Reply
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[NetworkSite]:
+def site(tmp_path: Path) -> Iterator[NetworkHarness]:
     """A service with empty tables."""
-    made = NetworkSite(tmp_path)
+    made = NetworkHarness(tmp_path)
     yield made
     made.close()
 
 
-def campus(site: NetworkSite, cidr: str = "10.77.0.0/24", **more: Any) -> tuple[Item, Item]:
+def campus(site: NetworkHarness, cidr: str = "10.77.0.0/24", **more: Any) -> tuple[Item, Item]:
     """A network of `demo` that all may use, with its subnet."""
     net, subnet = site.network(cidr, **more)
     assert site.update("network", net["id"], who="admin", shared=True).status == 200
     return net, subnet
 
 
-def leg_by_port(site: NetworkSite, router: Item, net: Item, who: str) -> Reply:
+def leg_by_port(site: NetworkHarness, router: Item, net: Item, who: str) -> Reply:
     """Make a port there a leg of a router."""
     port = site.make("port", who=who, network_id=net["id"])
     path = f"/routers/{router['id']}/add_router_interface"
     return site.call("PUT", path, {"port_id": port["id"]}, who=who)
 
 
-def test_a_router_has_legs_in_networks_of_its_owner_only(site: NetworkSite) -> None:
+def test_a_router_has_legs_in_networks_of_its_owner_only(site: NetworkHarness) -> None:
     """Bug 1757482 of Neutron: neither by a subnet, whose gateway's address it would have, nor by a port of one's own there.
 
     The network's owner may, and an administrator for anybody.
@@ -52,7 +52,7 @@ def test_a_router_has_legs_in_networks_of_its_owner_only(site: NetworkSite) -> N
     assert site.leg(router, subnet, who="admin").status == 200
 
 
-def test_a_guest_of_a_network_is_not_its_gateway(site: NetworkSite) -> None:
+def test_a_guest_of_a_network_is_not_its_gateway(site: NetworkHarness) -> None:
     """The gateway's address, a MAC of one's choice, other sources, no port security, a name of a service: all are the owner's to give."""
     net, subnet = campus(site)
     port = site.make("port", who="other", network_id=net["id"])
@@ -75,7 +75,7 @@ def test_a_guest_of_a_network_is_not_its_gateway(site: NetworkSite) -> None:
     )
 
 
-def test_a_name_keeps_its_age_until_it_changes(site: NetworkSite) -> None:
+def test_a_name_keeps_its_age_until_it_changes(site: NetworkHarness) -> None:
     """An old port that takes a neighbour's name has it since then, not since it was made."""
     site.host("node1")
     net, _ = campus(site)
@@ -91,7 +91,7 @@ def test_a_name_keeps_its_age_until_it_changes(site: NetworkSite) -> None:
     assert 0 < since[first] < since[old]
 
 
-def test_no_floating_address_is_the_gateways(site: NetworkSite) -> None:
+def test_no_floating_address_is_the_gateways(site: NetworkHarness) -> None:
     """Managers of projects choose theirs; this one would answer for the way out of every other tenant."""
     outside = site.outside()
     subnet = site.list("subnet", f"network_id={outside['id']}", who="admin")[0]

@@ -10,15 +10,15 @@ import json
 from pathlib import Path
 from typing import Any
 
-from tests.support.block_harness import BlockSite
-from tests.support.network_harness import NetworkSite
+from tests.support.block_harness import BlockStorageHarness
+from tests.support.network_harness import NetworkHarness
 
 INSTANCE = "11111111-1111-4111-8111-111111111111"
 
 
 def test_volumes_begin_from_nothing_of_others(tmp_path: Path) -> None:
     """Sources of volumes, snapshots, backups, groups, transfers and attachments."""
-    site = BlockSite(tmp_path)
+    site = BlockStorageHarness(tmp_path)
     volume = site.make("volume", size=1)["id"]
     pin = site.make("snapshot", volume_id=volume)["id"]
     backup = site.make("backup", volume_id=volume)["id"]
@@ -48,7 +48,7 @@ def test_volumes_begin_from_nothing_of_others(tmp_path: Path) -> None:
 
 def test_networks_join_nothing_of_others(tmp_path: Path) -> None:
     """Networks, subnets, groups, pools and ports of others, wherever a body can name one."""
-    site = NetworkSite(tmp_path)
+    site = NetworkHarness(tmp_path)
     net, subnet = site.network()
     outside = site.make("network", who="admin", **{"router:external": True})
     outside_subnet = {"network_id": outside["id"], "ip_version": 4, "cidr": "203.0.113.0/24"}
@@ -91,7 +91,7 @@ def test_an_image_leads_nobody_to_a_snapshot_of_another_project(tmp_path: Path) 
     Compute makes the disks of servers with a service's rights: a server of such an image, or rebuilt with it, had the data of
     whatever snapshot it named.
     """
-    site = BlockSite(tmp_path)
+    site = BlockStorageHarness(tmp_path)
     volume = site.make("volume", size=1)["id"]
     pin = site.make("snapshot", volume_id=volume)["id"]
     told = json.dumps([{"source_type": "snapshot", "boot_index": 0, "snapshot_id": pin}])

@@ -10,19 +10,19 @@ import pytest
 
 from blockd.contract import ExportInfo
 from blockd.times import instant
-from tests.support.block_harness import BlockSite, MemoryExports
+from tests.support.block_harness import BlockStorageHarness, MemoryExports
 
 OFFERS = "/volume-transfers"
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[BlockSite]:
-    made_site = BlockSite(tmp_path)
+def site(tmp_path: Path) -> Iterator[BlockStorageHarness]:
+    made_site = BlockStorageHarness(tmp_path)
     yield made_site
     made_site.close()
 
 
-def grouped(site: BlockSite) -> tuple[str, str]:
+def grouped(site: BlockStorageHarness) -> tuple[str, str]:
     """A volume that has left its group, and the group snapshot that it is in."""
     volume = site.make("volume", size=1)
     kinds = [site.call("GET", "/types").body["volume_types"][0]["id"]]
@@ -35,7 +35,9 @@ def grouped(site: BlockSite) -> tuple[str, str]:
     return name, made.body["group_snapshot"]["id"]
 
 
-def test_a_volume_is_not_given_away_with_part_of_a_group_snapshot(site: BlockSite) -> None:
+def test_a_volume_is_not_given_away_with_part_of_a_group_snapshot(
+    site: BlockStorageHarness,
+) -> None:
     """Whoever has the group snapshot could remove it from the new owner, who could not remove it himself."""
     volume, pin = grouped(site)
     offer = {"transfer": {"volume_id": volume}}
@@ -48,7 +50,7 @@ def test_a_volume_is_not_given_away_with_part_of_a_group_snapshot(site: BlockSit
 
 
 def test_a_way_to_a_volume_that_is_being_opened_keeps_it_from_being_given_away(
-    site: BlockSite,
+    site: BlockStorageHarness,
 ) -> None:
     """Otherwise its former owner would go on reading and writing what is another's."""
     volume = site.make("volume", size=1)["id"]
@@ -67,7 +69,7 @@ def test_a_way_to_a_volume_that_is_being_opened_keeps_it_from_being_given_away(
     assert offered == [400]
 
 
-def test_the_past_of_a_volume_is_not_given_away_with_it(site: BlockSite) -> None:
+def test_the_past_of_a_volume_is_not_given_away_with_it(site: BlockStorageHarness) -> None:
     """What was removed before it was offered stays removed, whoever has it now and may look back."""
     wanted = {"name": "looked back", "extra_specs": {"ringstack:retention_s": "3600"}}
     site.call("POST", "/types", {"volume_type": wanted}, who="admin")

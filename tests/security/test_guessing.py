@@ -13,13 +13,13 @@ import pytest
 
 from authd import settings
 from authd.identity.password import WORKERS, Hasher
-from authd.login.fair_queue import WAITING_MAX, Turns
-from authd.login.known_addresses import Asker, Familiar, asker_of
+from authd.login.fair_queue import WAITING_MAX, FairQueue
+from authd.login.known_addresses import KnownAddresses, LoginSource, asker_of
 from authd.login.passcodes import TRIES, WAIT_US
 from authd.login.totp import STEP_S, passcode
 from core.api.fault import Fault
 from core.real import RealEnv
-from tests.support.identity_harness import IdentitySite, Reply
+from tests.support.identity_harness import IdentityHarness, Reply
 
 SECRET = b"12345678901234567890"
 RULES = {"multi_factor_auth_enabled": True, "multi_factor_auth_rules": [["password", "totp"]]}
@@ -27,8 +27,8 @@ WAIT_S = WAIT_US / 1e6
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[IdentitySite]:
-    made = IdentitySite(tmp_path)
+def site(tmp_path: Path) -> Iterator[IdentityHarness]:
+    made = IdentityHarness(tmp_path)
     yield made
     made.close()
 
@@ -36,7 +36,7 @@ def site(tmp_path: Path) -> Iterator[IdentitySite]:
 class Careful:
     """A user with a one-time password, and the ways to log in with it."""
 
-    def __init__(self, site: IdentitySite, name: str = "careful", options: Any = RULES) -> None:
+    def __init__(self, site: IdentityHarness, name: str = "careful", options: Any = RULES) -> None:
         self.site, self.name = site, {"name": name, "domain": {"id": "default"}}
         self.id = site.make("user", name=name, password="pw", options=options)["id"]
         blob = base64.b32encode(SECRET).decode()
@@ -63,7 +63,7 @@ class Careful:
         return self.site.call("POST", "/v3/auth/tokens", body, headers=headers)
 
 
-def test_a_passcode_alone_is_nobody(site: IdentitySite) -> None:
+def test_a_passcode_alone_is_nobody(site: IdentityHarness) -> None:
     """With rules for two factors or with none, unless a rule says that it is enough; then it may not be guessed either."""
     for name, options in (("two", RULES), ("none", {})):
         user = Careful(site, name, options)
@@ -80,7 +80,7 @@ def test_a_passcode_alone_is_nobody(site: IdentitySite) -> None:
 
 
 @pytest.mark.parametrize("way", ["receipt", "together"])
-def test_a_second_factor_has_few_tries(site: IdentitySite, way: str) -> None:
+def test_a_second_factor_has_few_tries(site: IdentityHarness, way: str) -> None:
     """With one receipt, with new ones or with the password each time: after five wrong codes the right one has to wait."""
     user = Careful(site)
 
@@ -105,7 +105,7 @@ def test_a_second_factor_has_few_tries(site: IdentitySite, way: str) -> None:
     assert enter(user.code()) == 201
 
 
-def test_who_lacks_the_password_closes_nothing(site: IdentitySite) -> None:
+def test_who_lacks_the_password_closes_nothing(site: IdentityHarness) -> None:
     """Codes of a stranger are not looked at, so they do not count."""
     user, other = Careful(site), site.login("demo", "demo-secret").headers["x-subject-token"]
     for _ in range(3 * TRIES):
@@ -119,12 +119,12 @@ def test_who_lacks_the_password_closes_nothing(site: IdentitySite) -> None:
     assert user.enter(user.code(), "password").status == 201
 
 
-def test_a_code_counts_once_after_a_restart_too(site: IdentitySite, tmp_path: Path) -> None:
+def test_a_code_counts_once_after_a_restart_too(site: IdentityHarness, tmp_path: Path) -> None:
     """And its owner may show it again in vain without being taken for somebody who guesses."""
     user = Careful(site)
     code = user.code()
     assert user.enter(code, "password").status == 201
-    again = IdentitySite(tmp_path)
+    again = IdentityHarness(tmp_path)
     user.site = again
     for _ in range(2 * TRIES):
         assert user.enter(code, "password").status == 401
@@ -133,9 +133,9 @@ def test_a_code_counts_once_after_a_restart_too(site: IdentitySite, tmp_path: Pa
     again.close()
 
 
-def test_no_other_door_leaves_out_the_second_factor(site: IdentitySite) -> None:
+def test_no_other_door_leaves_out_the_second_factor(site: IdentityHarness) -> None:
     """Neither Swift's own log-in, nor OAuth 2.0, nor a receipt that forgets what it was given for."""
-    from authd.token.lookups import LookUps
+    from authd.token.lookups import Lookups
     from core.auth.identity_wire import LoginCall
 
     user = Careful(site)
@@ -145,7 +145,7 @@ def test_no_other_door_leaves_out_the_second_factor(site: IdentitySite) -> None:
     assert site.admin("PUT", grant).status == 204
     head = msgspec.msgpack.encode(LoginCall("p:careful", "pw"))
     with pytest.raises(Fault, match="requires authentication"):
-        site.run(LookUps(site.authority).login(head))
+        site.run(Lookups(site.authority).login(head))
     site.env.advance(STEP_S)
     receipt = site.login("careful", "pw").headers["openstack-auth-receipt"]
     identity = {"methods": ["totp"], "totp": {"user": {**user.name, "passcode": user.code()}}}
@@ -173,7 +173,7 @@ def test_strangers_lock_nobody_out_where_they_are_known(tmp_path: Path) -> None:
     (tmp_path / "policy").mkdir()
     chosen = {"lockout_failure_attempts": 3, "lockout_duration_s": 60}
     (tmp_path / "policy" / settings.FILE).write_bytes(msgspec.json.encode(chosen))
-    site = IdentitySite(tmp_path)
+    site = IdentityHarness(tmp_path)
     site.make("user", name="u", password="right")
 
     def enter(source: str, password: str) -> int:
@@ -203,18 +203,18 @@ class Crowd:
     """Askers before one place, which the test frees each time; `served` has their names in the order of their turns."""
 
     def __init__(self) -> None:
-        self.turns = Turns(1)
+        self.turns = FairQueue(1)
         self.served: list[str] = []
         self.done = asyncio.Semaphore(0)
         self.tasks: list[asyncio.Task[None]] = []
 
-    async def _visit(self, asker: Asker, familiar: bool) -> None:
+    async def _visit(self, asker: LoginSource, familiar: bool) -> None:
         async with self.turns.turn(asker, familiar=familiar):
             self.served.append(asker.name)
             await self.done.acquire()
 
     async def come(self, source: str, name: str, *, familiar: bool = False) -> None:
-        self.tasks.append(asyncio.create_task(self._visit(Asker(source, name), familiar)))
+        self.tasks.append(asyncio.create_task(self._visit(LoginSource(source, name), familiar)))
         await asyncio.sleep(0)
 
     async def serve(self, count: int) -> None:
@@ -233,7 +233,7 @@ def test_who_has_an_ipv6_network_is_one_asker() -> None:
         ("fe80::1%eth0", "fe80::/64"),
         ("local", "local"),
     ):
-        assert asker_of(address, "ada") == Asker(source, "ada")
+        assert asker_of(address, "ada") == LoginSource(source, "ada")
 
 
 def test_a_flood_delays_others_by_one_turn() -> None:
@@ -261,7 +261,7 @@ def test_too_many_of_one_address_are_refused_but_not_whom_it_knows() -> None:
         for number in range(WAITING_MAX + 1):
             await crowd.come("flood", f"guess{number}")
         with pytest.raises(Fault) as refused:
-            async with crowd.turns.turn(Asker("flood", "one more"), familiar=False):
+            async with crowd.turns.turn(LoginSource("flood", "one more"), familiar=False):
                 pass
         assert (refused.value.status, refused.value.headers) == (429, (("Retry-After", "1"),))
         await crowd.come("flood", "customer", familiar=True)
@@ -297,8 +297,8 @@ def test_a_program_that_logs_in_many_times_at_once_is_no_flood() -> None:
     """Two hundred processes with one user's password are all served, by few verifications; guesses stay one each."""
 
     async def play() -> None:
-        env, asker = RealEnv(WORKERS), Asker("home", "ada")
-        hasher = Hasher(env, Familiar())
+        env, asker = RealEnv(WORKERS), LoginSource("home", "ada")
+        hasher = Hasher(env, KnownAddresses())
         stored = await hasher.hash_now("right")
         crowd = [hasher.verify("right", stored, asker) for _ in range(200)]
         assert all(await asyncio.gather(*crowd))

@@ -7,18 +7,18 @@ from typing import Any
 
 import pytest
 
-from tests.support.compute_harness import NETWORK, ComputeSite
+from tests.support.compute_harness import NETWORK, ComputeHarness
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ComputeSite]:
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ComputeHarness]:
     """A compute service with hosts, and a server that is unfit for what is asked."""
-    made = ComputeSite(tmp_path_factory.mktemp("halves"))
+    made = ComputeHarness(tmp_path_factory.mktemp("halves"))
     yield made
     made.close()
 
 
-def everything(site: ComputeSite) -> Any:
+def everything(site: ComputeHarness) -> Any:
     """What the services below have."""
     networks, volumes = site.networks, site.volumes
     return networks.ports, volumes.held, volumes.attachments, volumes.snapshots, site.images.held
@@ -35,7 +35,7 @@ def everything(site: ComputeSite) -> Any:
         ("action", {"shelve": None}),
     ],
 )
-def test_nothing_is_made_for_nothing(site: ComputeSite, path: str, body: dict[str, Any]) -> None:
+def test_nothing_is_made_for_nothing(site: ComputeHarness, path: str, body: dict[str, Any]) -> None:
     """The row of the action cannot be written: no volume is reserved, no port made or taken, no image queued."""
     server = site.boot()["id"]
     named = {"VOLUME": site.volumes.add(name="mine").id, "PORT": site.networks.add().id}

@@ -20,28 +20,28 @@ from imaged.db import images
 from imaged.image_api import ImageAPI
 from imaged.migrations import SCHEMA
 from tests.support.block_harness import PROJECTS as OWNERS
-from tests.support.block_harness import BlockSite
-from tests.support.image_harness import MIB, ImageSite
+from tests.support.block_harness import BlockStorageHarness
+from tests.support.image_harness import MIB, ImageHarness
 
 VICTIM = "11111111-2222-4333-8444-555555555555"
 DATA = b"payroll ".ljust(4096, b".")
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[ImageSite]:
-    made_site = ImageSite(tmp_path)
+def site(tmp_path: Path) -> Iterator[ImageHarness]:
+    made_site = ImageHarness(tmp_path)
     yield made_site
     made_site.close()
 
 
 @pytest.fixture
-def blocks(tmp_path: Path) -> Iterator[BlockSite]:
-    made_site = BlockSite(tmp_path)
+def blocks(tmp_path: Path) -> Iterator[BlockStorageHarness]:
+    made_site = BlockStorageHarness(tmp_path)
     yield made_site
     made_site.close()
 
 
-def write(site: ImageSite, volume_id: str) -> None:
+def write(site: ImageHarness, volume_id: str) -> None:
     """A guest writes to its volume."""
 
     async def work() -> None:
@@ -52,7 +52,7 @@ def write(site: ImageSite, volume_id: str) -> None:
     site.run(work())
 
 
-def read(site: ImageSite, volume_id: str) -> bytes:
+def read(site: ImageHarness, volume_id: str) -> bytes:
     async def work() -> bytes:
         return bytes(await (await site.volumes.view(volume_id)).read(0, len(DATA)))
 
@@ -61,7 +61,7 @@ def read(site: ImageSite, volume_id: str) -> bytes:
 
 
 @pytest.mark.parametrize("how", ["upload", "stage", "delete", "location"])
-def test_an_image_with_the_id_of_a_volume_leaves_it_alone(site: ImageSite, how: str) -> None:
+def test_an_image_with_the_id_of_a_volume_leaves_it_alone(site: ImageHarness, how: str) -> None:
     """Whoever knows the id of a volume can neither replace nor remove what is in it."""
     site.run(site.volumes.create(VICTIM, MIB))
     write(site, VICTIM)
@@ -84,7 +84,7 @@ def test_an_image_with_the_id_of_a_volume_leaves_it_alone(site: ImageSite, how: 
 
 
 def test_what_is_staged_under_the_id_of_a_volume_is_not_what_its_guest_writes(
-    site: ImageSite,
+    site: ImageHarness,
 ) -> None:
     """Zeros staged before the guest writes are zeros when they are imported."""
     site.run(site.volumes.create(VICTIM, MIB))
@@ -97,7 +97,7 @@ def test_what_is_staged_under_the_id_of_a_volume_is_not_what_its_guest_writes(
     assert site.call("GET", f"/v2/images/{VICTIM}/file").raw == bytes(MIB)
 
 
-def test_the_id_of_a_deleted_image_is_never_given_again(site: ImageSite) -> None:
+def test_the_id_of_a_deleted_image_is_never_given_again(site: ImageHarness) -> None:
     """Templates name images by id: they must not boot a stranger's bytes (OSSN-0075)."""
     image = site.image(DATA)["id"]
     assert site.call("DELETE", f"/v2/images/{image}").status == 204
@@ -109,7 +109,7 @@ def test_the_id_of_a_deleted_image_is_never_given_again(site: ImageSite) -> None
         site.env.advance(365 * 86400)
 
 
-def test_a_name_that_reads_like_an_id_is_none(site: ImageSite) -> None:
+def test_a_name_that_reads_like_an_id_is_none(site: ImageHarness) -> None:
     """Who makes a volume or a server of an image that was deleted gets none, whatever others have called theirs."""
     image = site.image(DATA)["id"]
     assert site.call("DELETE", f"/v2/images/{image}").status == 204
@@ -124,7 +124,7 @@ def test_a_name_that_reads_like_an_id_is_none(site: ImageSite) -> None:
             site.run(look())
 
 
-def test_an_attempt_never_writes_into_the_bytes_of_the_one_before(site: ImageSite) -> None:
+def test_an_attempt_never_writes_into_the_bytes_of_the_one_before(site: ImageHarness) -> None:
     """A refused upload, a dead one and the next have a volume each; only the last one's is left."""
     image = site.image()["id"]
     assert site.upload(image, b"QFI\xfb" + bytes(MIB)).status == 415
@@ -157,7 +157,7 @@ def test_images_of_before_keep_their_volumes_and_queued_ones_claim_none(tmp_path
             await db.run_sync(older)
         await migrate_fully(database, SCHEMA)
         async with database.read() as db:
-            found = await rows.rows(db, sa.select(images.TABLE))
+            found = await rows.fetch_all(db, sa.select(images.TABLE))
         await database.close()
         return {row["id"]: row["volume_id"] for row in found}
 
@@ -173,7 +173,9 @@ def test_no_text_of_a_tenant_becomes_an_attribute_of_an_image_that_a_service_mak
     assert new_image(texts, {"name": "copy"}) == {"os_distro": "debian", "name": "copy"}
 
 
-def test_metadata_of_a_volume_cannot_choose_the_id_of_its_image(blocks: BlockSite) -> None:
+def test_metadata_of_a_volume_cannot_choose_the_id_of_its_image(
+    blocks: BlockStorageHarness,
+) -> None:
     """`os-set_image_metadata` with an `id`, then an image of the volume."""
     volume = blocks.make("volume", size=1)["id"]
     path = f"/volumes/{volume}/action"
@@ -188,7 +190,7 @@ def test_metadata_of_a_volume_cannot_choose_the_id_of_its_image(blocks: BlockSit
     assert row["id"] != VICTIM
 
 
-def test_the_operators_policy_says_who_administers_images(site: ImageSite) -> None:
+def test_the_operators_policy_says_who_administers_images(site: ImageHarness) -> None:
     """With another `context_is_admin`, the role `admin` of a project opens nothing, and the new one everything."""
     (site.directory / "image.yaml").write_text('context_is_admin: "role:cloud_admin"\n')
     image = site.image(DATA, visibility="private")["id"]

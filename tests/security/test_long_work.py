@@ -28,48 +28,48 @@ from core.sql.fair_lock import ASKER, FairLock
 from core.sql.rows import Row
 from imaged import limits
 from imaged.db.images import TABLE
-from tests.support.compute_harness import PROJECTS, ComputeSite
-from tests.support.identity_harness import DEMO_PASSWORD, IdentitySite
-from tests.support.image_harness import ImageSite
-from tests.support.network_harness import NetworkSite
+from tests.support.compute_harness import PROJECTS, ComputeHarness
+from tests.support.identity_harness import DEMO_PASSWORD, IdentityHarness
+from tests.support.image_harness import ImageHarness
+from tests.support.network_harness import NetworkHarness
 
 WORST = "a?" * 120 + "b"
 LONG = "a" * 250
 
 
 @pytest.fixture
-def compute(tmp_path: Path) -> Iterator[ComputeSite]:
+def compute(tmp_path: Path) -> Iterator[ComputeHarness]:
     """A compute service."""
-    made = ComputeSite(tmp_path)
+    made = ComputeHarness(tmp_path)
     yield made
     made.close()
 
 
 @pytest.fixture
-def network(tmp_path: Path) -> Iterator[NetworkSite]:
+def network(tmp_path: Path) -> Iterator[NetworkHarness]:
     """A Networking service."""
-    made = NetworkSite(tmp_path)
+    made = NetworkHarness(tmp_path)
     yield made
     made.close()
 
 
 @pytest.fixture
-def identity(tmp_path: Path) -> Iterator[IdentitySite]:
+def identity(tmp_path: Path) -> Iterator[IdentityHarness]:
     """An identity service."""
-    made = IdentitySite(tmp_path)
+    made = IdentityHarness(tmp_path)
     yield made
     made.close()
 
 
 @pytest.fixture
-def images(tmp_path: Path) -> Iterator[ImageSite]:
+def images(tmp_path: Path) -> Iterator[ImageHarness]:
     """An image service."""
-    made = ImageSite(tmp_path)
+    made = ImageHarness(tmp_path)
     yield made
     made.close()
 
 
-def turns_of_others(site: ComputeSite | NetworkSite, path: str) -> int:
+def turns_of_others(site: ComputeHarness | NetworkHarness, path: str) -> int:
     """How often somebody else has a turn while a list is made."""
     count = 0
 
@@ -87,7 +87,7 @@ def turns_of_others(site: ComputeSite | NetworkSite, path: str) -> int:
     return count
 
 
-def statements_of(site: ComputeSite | NetworkSite, method: str, path: str, body: Any) -> int:
+def statements_of(site: ComputeHarness | NetworkHarness, method: str, path: str, body: Any) -> int:
     """How many statements a request needs."""
     count = 0
 
@@ -103,7 +103,7 @@ def statements_of(site: ComputeSite | NetworkSite, method: str, path: str, body:
     return count
 
 
-def copies(site: ComputeSite, row: Row, count: int, **columns: Any) -> list[str]:
+def copies(site: ComputeHarness, row: Row, count: int, **columns: Any) -> list[str]:
     """More servers like one; their ids."""
     made = [
         {**row, **columns, "id": site.service.new_id(), "number": row["number"] + 1 + n}
@@ -118,12 +118,12 @@ def copies(site: ComputeSite, row: Row, count: int, **columns: Any) -> list[str]
     return [one["id"] for one in made]
 
 
-def row_of(site: ComputeSite) -> Row:
+def row_of(site: ComputeHarness) -> Row:
     """A server's row."""
 
     async def work() -> Row:
         async with site.database.read() as db:
-            return (await rows.rows(db, sa.select(servers.TABLE)))[0]
+            return (await rows.fetch_all(db, sa.select(servers.TABLE)))[0]
 
     found: Row = site.run(work())
     return found
@@ -140,7 +140,7 @@ def test_no_pattern_is_slow() -> None:
     Pattern(r"\d" * 60 + "[a-f]" * 20)
 
 
-def test_a_search_through_many_servers_gives_way(compute: ComputeSite) -> None:
+def test_a_search_through_many_servers_gives_way(compute: ComputeHarness) -> None:
     """By names and by addresses, and in full: others have their turn every few servers."""
     compute.boot(name="one")
     row = row_of(compute)
@@ -151,7 +151,7 @@ def test_a_search_through_many_servers_gives_way(compute: ComputeSite) -> None:
     assert turns_of_others(compute, f"/servers/detail?{since}") >= 600 // 50
 
 
-def test_strangers_addresses_are_not_searched(compute: ComputeSite) -> None:
+def test_strangers_addresses_are_not_searched(compute: ComputeHarness) -> None:
     """`?ip=` looks at the caller's servers alone, however many others there are."""
     mine = compute.boot(name="one")["id"]
     row = row_of(compute)
@@ -159,7 +159,7 @@ def test_strangers_addresses_are_not_searched(compute: ComputeSite) -> None:
 
     async def plug() -> None:
         async with compute.database.write() as db:
-            (nic,) = await rows.rows(db, sa.select(servers.NICS))
+            (nic,) = await rows.fetch_all(db, sa.select(servers.NICS))
             made = [{**nic, "id": compute.service.new_id(), "server_id": one} for one in others]
             await rows.insert_all(db, servers.NICS, made)
 
@@ -171,7 +171,7 @@ def test_strangers_addresses_are_not_searched(compute: ComputeSite) -> None:
     assert len(everybody.body["servers"]) == 1000
 
 
-def test_limits_are_told_without_reading_deleted_servers(compute: ComputeSite) -> None:
+def test_limits_are_told_without_reading_deleted_servers(compute: ComputeHarness) -> None:
     """Thousands of them are remembered, and every page of the console asks for the limits."""
     asked: list[tuple[str, Any]] = []
 
@@ -196,7 +196,7 @@ def test_limits_are_told_without_reading_deleted_servers(compute: ComputeSite) -
     assert all("project_id=? AND deleted_us=?" in plan for plan in found), found
 
 
-def test_deleted_servers_do_not_heap_up(compute: ComputeSite) -> None:
+def test_deleted_servers_do_not_heap_up(compute: ComputeHarness) -> None:
     """Of each project only the last few thousand are remembered, and none for longer than a month."""
     compute.boot(name="one")
     row = row_of(compute)
@@ -215,7 +215,7 @@ def test_deleted_servers_do_not_heap_up(compute: ComputeSite) -> None:
     assert compute.run(tidy(2)) == 1 + 2 * 2
 
 
-def test_a_bulk_of_ports_needs_no_more_statements_than_one(network: NetworkSite) -> None:
+def test_a_bulk_of_ports_needs_no_more_statements_than_one(network: NetworkHarness) -> None:
     """Everybody who changes anything waits for the transaction, so it reads and writes once for all of them."""
     net, _ = network.network("10.0.0.0/16")
     network.make("port", network_id=net["id"])
@@ -227,7 +227,7 @@ def test_a_bulk_of_ports_needs_no_more_statements_than_one(network: NetworkSite)
     assert len(addresses) == len({port["mac_address"] for port in found}) == len(found) == 302
 
 
-def test_other_bulks_need_few_statements(network: NetworkSite) -> None:
+def test_other_bulks_need_few_statements(network: NetworkHarness) -> None:
     """The same for rules, networks and subnets; and for a subnet whose addresses all ports of its network make themselves."""
     net, _ = network.network("10.0.0.0/16")
     group = network.make("security_group", name="g")
@@ -250,7 +250,7 @@ def test_other_bulks_need_few_statements(network: NetworkSite) -> None:
     assert all(len(port["fixed_ips"]) == 2 for port in network.list("port"))
 
 
-def test_a_bulk_is_made_whole_or_not_at_all(network: NetworkSite) -> None:
+def test_a_bulk_is_made_whole_or_not_at_all(network: NetworkHarness) -> None:
     """One bad item, one address or MAC that is named twice, one port over the quota: nothing is made."""
     net, _ = network.network("10.0.0.0/24")
     good = {"network_id": net["id"]}
@@ -274,7 +274,7 @@ def test_a_bulk_is_made_whole_or_not_at_all(network: NetworkSite) -> None:
     assert reply.status in {201, 409}
 
 
-def test_a_long_list_of_networking_gives_way(network: NetworkSite) -> None:
+def test_a_long_list_of_networking_gives_way(network: NetworkHarness) -> None:
     """Things without a quota too."""
     network.make("subnetpool", name="p", prefixes=["10.0.0.0/8"])
 
@@ -282,7 +282,7 @@ def test_a_long_list_of_networking_gives_way(network: NetworkSite) -> None:
         from networkd.tables import network as tables
 
         async with network.database.write() as db:
-            (row,) = await rows.rows(db, sa.select(tables.subnetpool))
+            (row,) = await rows.fetch_all(db, sa.select(tables.subnetpool))
             made = [{**row, "id": network.service.new_id()} for _ in range(2000)]
             await rows.insert_all(db, tables.subnetpool, made)
 
@@ -292,7 +292,7 @@ def test_a_long_list_of_networking_gives_way(network: NetworkSite) -> None:
     assert len(network.list("subnetpool", repeated)) == 2001
 
 
-def test_long_bodies_cost_little(network: NetworkSite) -> None:
+def test_long_bodies_cost_little(network: NetworkHarness) -> None:
     """A thousand prefixes, changed all at once, are not compared each with each; and there cannot be more of them."""
     prefixes = [f"10.{n // 250}.{n % 250}.0/25" for n in range(1000)]
     pool = network.make("subnetpool", name="p", prefixes=prefixes, default_prefixlen=26)
@@ -312,7 +312,7 @@ def test_long_bodies_cost_little(network: NetworkSite) -> None:
     assert network.call("PUT", path, added).status == 400
 
 
-def test_strangers_credentials_are_not_read(identity: IdentitySite) -> None:
+def test_strangers_credentials_are_not_read(identity: IdentityHarness) -> None:
     """A list opens what its caller may see, and nobody has more than so many."""
     user_id = identity.demo(
         "GET", "/v3/auth/tokens", headers={"x-subject-token": identity.token("demo")}
@@ -323,7 +323,7 @@ def test_strangers_credentials_are_not_read(identity: IdentitySite) -> None:
 
     async def fill(owner: str, count: int) -> None:
         async with identity.database.write() as db:
-            (row,) = await rows.matching(db, credentials.TABLE, user_id=user_id, type="cert")
+            (row,) = await rows.filter_by(db, credentials.TABLE, user_id=user_id, type="cert")
             sealed = {**row, "user_id": owner, "sealed": b"nobody can open this"}
             made = [{**sealed, "id": f"{owner[:8]}{n}"} for n in range(count)]
             await rows.insert_all(db, credentials.TABLE, made)
@@ -337,14 +337,14 @@ def test_strangers_credentials_are_not_read(identity: IdentitySite) -> None:
     assert "maximum" in reply.body["error"]["message"]
 
 
-def user_of(identity: IdentitySite, token: str) -> str:
+def user_of(identity: IdentityHarness, token: str) -> str:
     """Whose a token is."""
     shown = identity.call("GET", "/v3/auth/tokens", token=token, headers={"X-Subject-Token": token})
     found: str = shown.body["token"]["user"]["id"]
     return found
 
 
-def test_who_ends_very_many_things_ends_all_of_his(identity: IdentitySite) -> None:
+def test_who_ends_very_many_things_ends_all_of_his(identity: IdentityHarness) -> None:
     """Every daemon remembers each token, key and trust that was ended, for a day, and making and ending one costs next to nothing."""
     token = identity.token("demo")
     user_id = user_of(identity, token)
@@ -373,7 +373,7 @@ def test_who_ends_very_many_things_ends_all_of_his(identity: IdentitySite) -> No
     assert len(identity.authority.revoked) <= known + 1
 
 
-def test_nobody_is_given_trusts_without_end(identity: IdentitySite) -> None:
+def test_nobody_is_given_trusts_without_end(identity: IdentityHarness) -> None:
     """They end in one transaction when a trustee goes, who was not asked; those that are over make room."""
     token = identity.token("demo")
     user_id = user_of(identity, token)
@@ -385,7 +385,7 @@ def test_nobody_is_given_trusts_without_end(identity: IdentitySite) -> None:
 
     async def fill(expires_us: int | None) -> None:
         async with identity.database.write() as db:
-            (row,) = await rows.matching(db, trusts.TABLE, trustor_user_id=user_id)
+            (row,) = await rows.filter_by(db, trusts.TABLE, trustor_user_id=user_id)
             made = [
                 {**row, "id": f"{expires_us}{n}", "expires_us": expires_us}
                 for n in range(trusts.OF_USER_MAX)
@@ -398,7 +398,7 @@ def test_nobody_is_given_trusts_without_end(identity: IdentitySite) -> None:
 
     async def end_one() -> None:
         async with identity.database.write() as db:
-            (_, row) = await rows.matching(db, trusts.TABLE, trustor_user_id=user_id)
+            (_, row) = await rows.filter_by(db, trusts.TABLE, trustor_user_id=user_id)
             await trusts.delete(db, row["id"], identity.authority.now_us())
 
     identity.run(end_one())
@@ -406,7 +406,7 @@ def test_nobody_is_given_trusts_without_end(identity: IdentitySite) -> None:
     assert lend() == 403
 
 
-def test_many_access_rules_need_no_more_statements_than_few(identity: IdentitySite) -> None:
+def test_many_access_rules_need_no_more_statements_than_few(identity: IdentityHarness) -> None:
     """A credential with a thousand rules held up everybody's writes; rules stay, so a user has only so many."""
     token = identity.token("demo")
     shown = identity.call("GET", "/v3/auth/tokens", token=token, headers={"X-Subject-Token": token})
@@ -430,7 +430,7 @@ def test_many_access_rules_need_no_more_statements_than_few(identity: IdentitySi
     statements(905, 403)
 
 
-def test_images_are_listed_a_few_at_a_time(images: ImageSite) -> None:
+def test_images_are_listed_a_few_at_a_time(images: ImageHarness) -> None:
     """With long properties: an image has so many characters of them, and others have their turn between the images read."""
     made = images.image(p="x" * 65_000)
     for name in ("q", "r"):
@@ -440,7 +440,7 @@ def test_images_are_listed_a_few_at_a_time(images: ImageSite) -> None:
 
     async def fill() -> None:
         async with images.database.write() as db:
-            (row,) = await rows.rows(db, sa.select(TABLE))
+            (row,) = await rows.fetch_all(db, sa.select(TABLE))
             copies = [{**row, "id": f"{n:08}-0000-4000-8000-000000000000"} for n in range(500)]
             for start in range(0, 500, 50):
                 await rows.insert_all(db, TABLE, copies[start : start + 50])
@@ -456,13 +456,13 @@ def test_images_are_listed_a_few_at_a_time(images: ImageSite) -> None:
     assert len(found) == 501
 
 
-def test_a_project_has_only_so_many_images(images: ImageSite) -> None:
+def test_a_project_has_only_so_many_images(images: ImageHarness) -> None:
     """Nobody needs to have set a limit: each may be a hundred kilobytes of the database that all services share."""
     images.image()
 
     async def fill() -> None:
         async with images.database.write() as db:
-            (row,) = await rows.rows(db, sa.select(TABLE))
+            (row,) = await rows.fetch_all(db, sa.select(TABLE))
             copies = [
                 {**row, "id": f"{n:08}-0000-4000-8000-000000000000"}
                 for n in range(limits.OF_PROJECT_MAX - 1)

@@ -10,8 +10,8 @@ from typing import Any
 
 import pytest
 
-from meterd.collection.pollsters import Levels
-from meterd.collection.resource_registry import Measured, Register, Thing
+from meterd.collection.pollsters import Pollsters
+from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
 from meterd.collection.settings import SettingsFile
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import MeterSite
@@ -34,7 +34,7 @@ def volumes(site: MeterSite, who: str, path: str, body: Any, method: str = "POST
 
 def look(site: MeterSite) -> None:
     site.env.advance(600)
-    site.run(Levels(site.meterd).look())
+    site.run(Pollsters(site.meterd).look())
 
 
 def seen(site: MeterSite, who: str) -> dict[str, set[Any]]:
@@ -110,9 +110,9 @@ def test_an_image_with_the_id_of_anothers_volume_takes_nothing_from_it(site: Met
     name = volumes(site, "demo", "/volumes", {"volume": {"size": 1}})["volume"]["id"]
     look(site)
     formats = {"name": "", "container_format": "bare", "disk_format": "raw"}
-    image = Thing("image", name, PROJECTS["other"], None, 1, formats)
-    register = Register(site.meterd, SettingsFile(None))
-    site.run(register.write([Measured(image, site.meterd.now_us(), {"image.size": 5})]))
+    image = MeteredResource("image", name, PROJECTS["other"], None, 1, formats)
+    register = ResourceRegistry(site.meterd, SettingsFile(None))
+    site.run(register.write([ResourceSample(image, site.meterd.now_us(), {"image.size": 5})]))
     assert site.metric("GET", "/v1/resource/generic", who="other").body == []
     assert site.measures(f"volume/{name}/metric/volume.size") == [1]
 

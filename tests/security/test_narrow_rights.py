@@ -9,36 +9,36 @@ from typing import Any
 import pytest
 
 from apid import basic_auth
-from authd.authentication import door
+from authd.authentication import authenticator
 from core.api.fault import Fault
 from core.auth.authenticator import Authenticator
 from core.auth.revocation import RevocationList
 from core.errors import Refused
 from core.http.server import Request
-from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentitySite, Reply
+from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness, Reply
 
 SERVERS = {"service": "compute", "method": "GET", "path": "/v2.1/servers"}
 
 
 @pytest.fixture(scope="module")
-def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentitySite]:
-    made = IdentitySite(tmp_path_factory.mktemp("identity"))
+def site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[IdentityHarness]:
+    made = IdentityHarness(tmp_path_factory.mktemp("identity"))
     yield made
     made.close()
 
 
-def admin_id(site: IdentitySite) -> str:
+def admin_id(site: IdentityHarness) -> str:
     return str(site.login("admin", ADMIN_PASSWORD).body["token"]["user"]["id"])
 
 
-def credential(site: IdentitySite, token: str, name: str, **attributes: Any) -> Reply:
+def credential(site: IdentityHarness, token: str, name: str, **attributes: Any) -> Reply:
     """Ask for an application credential of the administrator."""
     path = f"/v3/users/{admin_id(site)}/application_credentials"
     body = {"application_credential": {"name": name, **attributes}}
     return site.call("POST", path, body, token=token)
 
 
-def enter(site: IdentitySite, made: Reply) -> str:
+def enter(site: IdentityHarness, made: Reply) -> str:
     """The token of a new application credential."""
     assert made.status == 201, made
     given = {name: made.body["application_credential"][name] for name in ("id", "secret")}
@@ -48,7 +48,7 @@ def enter(site: IdentitySite, made: Reply) -> str:
     return reply.headers["x-subject-token"]
 
 
-def test_access_rules_hold_for_the_identity_service(site: IdentitySite) -> None:
+def test_access_rules_hold_for_the_identity_service(site: IdentityHarness) -> None:
     """An administrator's credential for one GET of Compute is nobody here, by either header and when it is passed on."""
     token = enter(site, credential(site, site.token("admin"), "watch", access_rules=[SERVERS]))
     identity = {"methods": ["token"], "token": {"id": token}}
@@ -68,7 +68,7 @@ def test_access_rules_hold_for_the_identity_service(site: IdentitySite) -> None:
             assert site.call(method, path, body, headers=bearer).status == 401, path
 
 
-def test_a_token_can_always_be_looked_at(site: IdentitySite) -> None:
+def test_a_token_can_always_be_looked_at(site: IdentityHarness) -> None:
     """With its rules for something else too: programs learn their project so. Nothing else is done to it."""
     token = enter(site, credential(site, site.token("admin"), "self", access_rules=[SERVERS]))
 
@@ -80,14 +80,14 @@ def test_a_token_can_always_be_looked_at(site: IdentitySite) -> None:
     assert call("DELETE").status == 401
 
 
-def test_an_empty_header_is_no_token(site: IdentitySite) -> None:
+def test_an_empty_header_is_no_token(site: IdentityHarness) -> None:
     """Scripts send `X-Auth-Token: $TOKEN` with no such variable: what else they bring counts, and alone it is nobody."""
     bearer = {"X-Auth-Token": "", "Authorization": f"Bearer {site.token('admin')}"}
     assert site.call("GET", "/v3/projects", headers=bearer).status == 200
     assert site.call("GET", "/v3/projects", headers={"X-Auth-Token": ""}).status == 401
 
 
-def test_a_rule_for_the_identity_service_opens_just_that(site: IdentitySite) -> None:
+def test_a_rule_for_the_identity_service_opens_just_that(site: IdentityHarness) -> None:
     """Service type `identity`, paths as they are below the service's prefix."""
     rule = {"service": "identity", "method": "GET", "path": "/v3/projects/{project_id}"}
     token = enter(site, credential(site, site.token("admin"), "look", access_rules=[rule]))
@@ -96,7 +96,9 @@ def test_a_rule_for_the_identity_service_opens_just_that(site: IdentitySite) -> 
     assert site.call("DELETE", f"/v3/projects/{ADMIN_PROJECT}", token=token).status == 401
 
 
-def test_a_verifier_that_knows_no_rules_refuses_what_is_bound_by_them(site: IdentitySite) -> None:
+def test_a_verifier_that_knows_no_rules_refuses_what_is_bound_by_them(
+    site: IdentityHarness,
+) -> None:
     """So a service that forgets to ask is closed to such a token, not open."""
     token = enter(site, credential(site, site.token("admin"), "bound", access_rules=[SERVERS]))
     verifier = Authenticator(site.env, site.keyring, RevocationList())
@@ -105,7 +107,7 @@ def test_a_verifier_that_knows_no_rules_refuses_what_is_bound_by_them(site: Iden
         verifier.verify(token)
 
 
-def test_a_credential_makes_none_that_may_do_more(site: IdentitySite) -> None:
+def test_a_credential_makes_none_that_may_do_more(site: IdentityHarness) -> None:
     """Other rules, no rules or a later end: 403. Its own rules may be passed on, and its end is passed on by itself."""
     path = f"/v3/users/{admin_id(site)}/application_credentials"
     make = {"service": "identity", "method": "POST", "path": path}
@@ -132,7 +134,7 @@ def test_a_credential_makes_none_that_may_do_more(site: IdentitySite) -> None:
     assert child.body["application_credential"]["expires_at"].startswith("2999-01-01T00:00:00")
 
 
-def test_who_reads_the_system_signs_for_nobody(site: IdentitySite) -> None:
+def test_who_reads_the_system_signs_for_nobody(site: IdentityHarness) -> None:
     """An auditor sees which credentials there are, and neither keys nor seeds; owners and administrators see them."""
     auditor = site.make("user", name="auditor", password="pw")["id"]
     reader = site.admin("GET", "/v3/roles?name=reader").body["roles"][0]["id"]
@@ -152,7 +154,7 @@ def test_who_reads_the_system_signs_for_nobody(site: IdentitySite) -> None:
     assert {row["secret"] for row in site.admin("GET", keys).body["credentials"]} == {"root-secret"}
 
 
-def test_who_acts_for_a_user_ends_no_sessions_of_theirs(site: IdentitySite) -> None:
+def test_who_acts_for_a_user_ends_no_sessions_of_theirs(site: IdentityHarness) -> None:
     """A member's application credential cannot revoke all tokens of the member, who can."""
     user_id = site.login("demo", "demo-secret").body["token"]["user"]["id"]
     path = f"/v3/users/{user_id}"
@@ -162,7 +164,7 @@ def test_who_acts_for_a_user_ends_no_sessions_of_theirs(site: IdentitySite) -> N
     assert site.demo("DELETE", f"{path}/tokens").status == 204
 
 
-def test_nobody_chooses_the_id_of_an_access_rule(site: IdentitySite) -> None:
+def test_nobody_chooses_the_id_of_an_access_rule(site: IdentityHarness) -> None:
     """One that another user has was an error of the service; ids are given."""
     path = f"/v3/users/{admin_id(site)}/access_rules"
     credential(site, site.token("admin"), "first", access_rules=[SERVERS])
@@ -174,7 +176,7 @@ def test_nobody_chooses_the_id_of_an_access_rule(site: IdentitySite) -> None:
 
 
 def test_access_rules_hold_for_who_comes_with_a_name_and_a_secret(
-    site: IdentitySite, monkeypatch: pytest.MonkeyPatch
+    site: IdentityHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Whether that is a credential itself (RFC 7617) or an access key of one: neither opens more than its token does."""
     rule = {"service": "metric-storage", "method": "GET", "path": "/api/v1/query"}
@@ -195,9 +197,9 @@ def test_access_rules_hold_for_who_comes_with_a_name_and_a_secret(
     def status(name: str, secret: str, path: str = "/api/v1/query") -> int:
         coded = b64encode(f"{name}:{secret}".encode())
         request = Request("GET", f"/prometheus{path}", "", {b"authorization": b"Basic " + coded})
-        by_token = door(site.authority, "metric-storage", "/prometheus")
+        by_token = authenticator(site.authority, "metric-storage", "/prometheus")
         try:
-            found = site.run(basic_auth.basic_door(site.authority, by_token)(request))
+            found = site.run(basic_auth.basic_authenticator(site.authority, by_token)(request))
         except Fault as fault:
             return fault.status
         return 200 if found is not None else 401

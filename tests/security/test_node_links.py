@@ -21,10 +21,10 @@ from core.real import RealEnv
 from core.rpc import frame as framing
 from core.rpc.frame import Frame
 from core.rpc.link import FrameServer, Link, ServerConnection
-from core.rpc.membership import Roster, decode_signed, encode_signed
+from core.rpc.membership import Membership, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY, CERTIFICATE, KEY, ROSTER, Trust
 from noded import certificate_authority, join_client, primary, wire
-from noded.gossip import Spread, ask
+from noded.gossip import Gossip, ask
 from noded.join_token import decode_token
 from noded.server import NodeServer
 from noded.shared_keys import SharedKeys
@@ -304,7 +304,7 @@ def test_a_machine_joins_through_any_node_and_only_with_a_token(pair: Pair) -> N
     asyncio.run(work())
 
 
-def _with_secret(wanted: wire.Application, secret: bytes) -> wire.Application:
+def _with_secret(wanted: wire.JoinRequest, secret: bytes) -> wire.JoinRequest:
     import msgspec
 
     return msgspec.structs.replace(wanted, secret=secret)
@@ -321,7 +321,7 @@ def test_lists_and_rings_reach_every_node_that_asks(pair: Pair) -> None:
         trust = Trust(pair.beta.identity)
         seen: list[Epoch] = []
         async with noded(pair.alpha):
-            spread = Spread(RealEnv(), pair.beta, trust, seen.append)
+            spread = Gossip(RealEnv(), pair.beta, trust, seen.append)
             assert trust.roster().member("gamma") is None
             changes = build_all(store.draft(), store.current())
             for change in changes:
@@ -354,7 +354,7 @@ def test_a_node_whose_disk_refuses_what_others_tell_asks_again(pair: Pair) -> No
 
     async def work() -> None:
         async with noded(pair.alpha):
-            spread = Spread(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
+            spread = Gossip(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
             await spread.once()
             (link,) = spread._links.values()
             assert await link.wait_up(10)
@@ -385,7 +385,7 @@ def test_who_has_the_keepers_address_is_not_the_keeper(pair: Pair, tmp_path: Pat
 
     async def work() -> None:
         async with noded(pair.beta):
-            spread = Spread(env, gamma, Trust(gamma.identity), lambda _: None)
+            spread = Gossip(env, gamma, Trust(gamma.identity), lambda _: None)
             for _ in range(3):
                 await spread.once()
             spread.close()
@@ -402,7 +402,7 @@ def test_a_node_whose_list_was_put_back_is_told_the_newer_one(pair: Pair) -> Non
     alone = signed.roster.without("beta")
     path.write_bytes(
         encode_signed(
-            certificate_authority.sign(pair.alpha.identity, Roster(1, "alpha", alone.members))
+            certificate_authority.sign(pair.alpha.identity, Membership(1, "alpha", alone.members))
         )
     )
     forged = encode_signed(signed._replace(roster=alone))
@@ -415,7 +415,7 @@ def test_a_node_whose_list_was_put_back_is_told_the_newer_one(pair: Pair) -> Non
             with pytest.raises(Conflict, match="not signed"):
                 await join_client.tell_list(pair.address, pem, forged)
             assert not trust.admits("beta")
-            spread = Spread(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
+            spread = Gossip(RealEnv(), pair.beta, Trust(pair.beta.identity), lambda _: None)
             await spread.once()
             async with asyncio.timeout(20):
                 while not trust.admits("beta"):
@@ -479,7 +479,7 @@ def test_of_many_machines_with_one_token_one_gets_in(pair: Pair) -> None:
             answers = await asyncio.gather(
                 *(join_client.join(address, pem, one) for one in asked), return_exceptions=True
             )
-        assert sum(isinstance(one, wire.Welcome) for one in answers) == 1
+        assert sum(isinstance(one, wire.JoinResponse) for one in answers) == 1
         assert [str(one.code) for one in answers if isinstance(one, Conflict)] == ["BadToken"] * 3
 
     asyncio.run(work())
@@ -496,7 +496,7 @@ def test_a_token_is_used_up_by_one_thread(pair: Pair) -> None:
         ]
         together, admitted = threading.Barrier(len(asked)), []
 
-        def join(one: wire.Application, together=together, admitted=admitted) -> None:
+        def join(one: wire.JoinRequest, together=together, admitted=admitted) -> None:
             together.wait()
             while True:
                 try:

@@ -18,13 +18,13 @@ import uvloop
 from core.errors import Refused, Unavailable
 from core.http import external_client
 from core.http.download import Fetcher
-from core.http.external_client import Outside, OutsideClient
+from core.http.external_client import ExternalClient, GuardedClient
 from core.http.server import HttpServer, Request, Response
 from tests.unit.core.test_https import make
 
 OK = b"HTTP/1.1 200 OK\r\n"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n3\r\nabc\r\n"
-FETCHER = Fetcher(Outside([ipaddress.ip_network("127.0.0.0/8")], []))
+FETCHER = Fetcher(GuardedClient([ipaddress.ip_network("127.0.0.0/8")], []))
 
 
 async def turns(count: int = 20) -> None:
@@ -145,7 +145,7 @@ def test_the_host_is_told_as_it_was_written_and_signed() -> None:
     async def work() -> None:
         server = HttpServer(tell)
         host = f"127.0.0.1:0{await server.listen('127.0.0.1', 0)}"
-        reply = await OutsideClient(f"http://{host}").call("GET", "/", headers={})
+        reply = await ExternalClient(f"http://{host}").call("GET", "/", headers={})
         await server.stop(0)
         assert reply.body == host.encode()
 
@@ -157,7 +157,7 @@ def test_a_proxy_may_be_named_without_a_scheme(monkeypatch: pytest.MonkeyPatch) 
         async with saying([OK + b"Content-Length: 2\r\n\r\nok"]) as host:
             monkeypatch.setenv("http_proxy", host)
             monkeypatch.setenv("no_proxy", "")
-            client = OutsideClient("http://provider.invalid", by_proxy=True)
+            client = ExternalClient("http://provider.invalid", by_proxy=True)
             return (await client.call("GET", "/", headers={})).body
 
     assert uvloop.run(work()) == b"ok"

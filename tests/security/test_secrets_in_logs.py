@@ -15,7 +15,7 @@ from core.api.client import Client
 from core.observability.log import AccessLog, JsonFormatter
 from core.observability.redaction import redacted
 from core.sql.database import Database
-from tests.support.compute_harness import ComputeSite
+from tests.support.compute_harness import ComputeHarness
 from tests.support.virtual_time import World, run
 
 SECRET = "Sesam-0pen_u"
@@ -113,7 +113,7 @@ def test_no_line_is_slow() -> None:
 
 def test_a_console_s_token_is_known_to_logs(tmp_path: Path) -> None:
     """It begins as such; Nova's own operation, which has it in the path, is logged without it."""
-    site = ComputeSite(tmp_path)
+    site = ComputeHarness(tmp_path)
     name = site.boot()["id"]
     body = {"remote_console": {"protocol": "vnc", "type": "novnc"}}
     url = site.call("POST", f"/servers/{name}/remote-consoles", body).body["remote_console"]["url"]

@@ -7,20 +7,20 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS, ComputeSite
+from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS, ComputeHarness
 
 OWN, OTHER = PROJECTS["demo"], PROJECTS["other"]
 VICTIM = "11111111-2222-4333-8444-555555555555"
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[ComputeSite]:
-    made = ComputeSite(tmp_path)
+def site(tmp_path: Path) -> Iterator[ComputeHarness]:
+    made = ComputeHarness(tmp_path)
     yield made
     made.close()
 
 
-def test_a_server_takes_only_ports_of_its_project(site: ComputeSite) -> None:
+def test_a_server_takes_only_ports_of_its_project(site: ComputeHarness) -> None:
     """The owner of a shared network sees the ports of its members, an administrator those of all."""
     port = site.networks.add(project_id=OTHER).id
     body = {"name": "one", "flavorRef": "1", "imageRef": IMAGE, "networks": [{"port": port}]}
@@ -38,7 +38,9 @@ def test_a_server_takes_only_ports_of_its_project(site: ComputeSite) -> None:
     assert site.boot(networks=[{"port": own}])["status"] == "ACTIVE"
 
 
-def test_a_strangers_port_with_a_servers_id_is_neither_taken_nor_removed(site: ComputeSite) -> None:
+def test_a_strangers_port_with_a_servers_id_is_neither_taken_nor_removed(
+    site: ComputeHarness,
+) -> None:
     """Anybody may write any `device_id` on a port of theirs."""
     server = site.begin()
     planted = {"device_id": server, "device_owner": "compute:nova", "project_id": OTHER}
@@ -51,7 +53,9 @@ def test_a_strangers_port_with_a_servers_id_is_neither_taken_nor_removed(site: C
     assert list(site.networks.ports) == [port]
 
 
-def test_a_strangers_port_with_a_servers_id_gets_no_group_of_the_server(site: ComputeSite) -> None:
+def test_a_strangers_port_with_a_servers_id_gets_no_group_of_the_server(
+    site: ComputeHarness,
+) -> None:
     """Anybody may write any id as the device of his port. In the group he would be let in wherever its members are."""
     name, prefix = site.boot()["id"], "/network/v2.0"
     (own,) = site.networks.ports
@@ -65,7 +69,7 @@ def test_a_strangers_port_with_a_servers_id_gets_no_group_of_the_server(site: Co
 
 
 def test_ports_of_servers_are_made_with_no_more_rights_than_their_users_have(
-    site: ComputeSite,
+    site: ComputeHarness,
 ) -> None:
     """An address of choice in somebody else's shared network, the gateway's say, is refused through Compute too."""
     chosen = [{"uuid": NETWORK, "fixed_ip": "10.0.0.1"}]
@@ -76,7 +80,7 @@ def test_ports_of_servers_are_made_with_no_more_rights_than_their_users_have(
     assert by_admin["addresses"]["private"][0]["addr"] == "10.0.0.77"
 
 
-def test_rotation_removes_backups_and_nothing_that_looks_like_one(site: ComputeSite) -> None:
+def test_rotation_removes_backups_and_nothing_that_looks_like_one(site: ComputeHarness) -> None:
     """Properties of images travel with volumes and are anybody's to write; which images are backups is the service's to know."""
     server = site.boot()["id"]
     looks = {"instance_uuid": server, "image_type": "backup", "backup_type": "daily"}
@@ -100,7 +104,7 @@ def test_rotation_removes_backups_and_nothing_that_looks_like_one(site: ComputeS
     assert set(site.images.held) == before | {weekly, given, last}
 
 
-def test_metadata_of_a_server_cannot_choose_the_id_of_its_image(site: ComputeSite) -> None:
+def test_metadata_of_a_server_cannot_choose_the_id_of_its_image(site: ComputeHarness) -> None:
     """`createImage` and `createBackup` with an `id`, an `owner` or a `visibility` among the metadata."""
     server = site.boot()["id"]
     planted = {"id": VICTIM, "owner": OTHER, "visibility": "public", "note": "kept"}
@@ -116,7 +120,7 @@ def test_metadata_of_a_server_cannot_choose_the_id_of_its_image(site: ComputeSit
 
 
 def test_a_volume_that_changes_hands_before_it_is_attached_is_left_alone(
-    site: ComputeSite,
+    site: ComputeHarness,
 ) -> None:
     """What counts is whose it is when it is reserved, and what a server never had does not go with it."""
     volume = site.volumes.add().id

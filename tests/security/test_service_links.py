@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from computed.agent.fake_hypervisor import GREETING, FakeHypervisor
-from computed.agent.rpc import Asked, listen
+from computed.agent.rpc import AgentRpc, listen
 from computed.contract import SCREEN, Capacity, Domain
 from computed.hostsync.agent_client import HostDaemons
 from core import limits
@@ -25,8 +25,8 @@ from core.rpc.link import FrameServer
 from core.rpc.service_client import ServiceLink
 from core.rpc.service_server import ServiceCalls, caller_of, request_of
 from tests.security.test_node_links import Pair, noded
-from tests.support.compute_harness import ComputeSite
-from tests.support.identity_harness import ADMIN_PROJECT, IdentitySite, reply_of
+from tests.support.compute_harness import ComputeHarness
+from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness, reply_of
 
 SERVER = "44444444-0000-4000-8000-000000000001"
 
@@ -117,7 +117,7 @@ def test_no_answer_is_too_long(tmp_path: Path) -> None:
 
 def test_a_host_speaks_for_itself_alone(tmp_path: Path) -> None:
     """What it should have, and what it has."""
-    site = ComputeSite(tmp_path)
+    site = ComputeHarness(tmp_path)
     name = site.boot()["id"]
     host = site.show(name)["OS-EXT-SRV-ATTR:host"]
     other = next(one for one in site.fakes if one != host)
@@ -145,7 +145,7 @@ def test_questions_to_hosts_go_over_links(tmp_path: Path) -> None:
         for node in (pair.alpha, pair.beta):
             node.run.mkdir(exist_ok=True)
             name = node.config().node
-            servers.append(await listen(env, node, [name], Asked(env, lambda _: fake)))
+            servers.append(await listen(env, node, [name], AgentRpc(env, lambda _: fake)))
         agents = HostDaemons(env, pair.alpha)
         async with noded(pair.beta):
             for host in ("alpha", "beta"):
@@ -179,7 +179,7 @@ def test_an_agent_answers_no_other_calls(tmp_path: Path) -> None:
 
     async def body() -> None:
         pair.alpha.run.mkdir(exist_ok=True)
-        server = await listen(env, pair.alpha, ["alpha"], Asked(env, lambda _: fake))
+        server = await listen(env, pair.alpha, ["alpha"], AgentRpc(env, lambda _: fake))
         key = pair.alpha.secrets().cluster_key
         link = ServiceLink(env, pair.alpha.host_socket("alpha"), key, host="alpha")
         assert (await link.call("GET", f"/destroy/{SERVER}")).status == 404
@@ -194,7 +194,7 @@ def test_an_agent_answers_no_other_calls(tmp_path: Path) -> None:
 
 def test_a_service_s_token_makes_no_administrator(tmp_path: Path) -> None:
     """At the Identity API it reads what services need, limits, and changes nothing."""
-    site = IdentitySite(tmp_path)
+    site = IdentityHarness(tmp_path)
     token = ServiceIdentity(site.env, site.authority.keyring).token()
     admin = site.admin("GET", "/v3/roles?name=admin").body["roles"][0]["id"]
     users = site.admin("GET", "/v3/users?name=demo").body["users"][0]["id"]

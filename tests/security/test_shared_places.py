@@ -28,15 +28,15 @@ from proxy.s3.errors import S3Error
 from proxy.s3.form import Form, boundary_of
 from proxy.swift.tar_reader import Archive, inflated
 from tests.support.databases import opened
-from tests.support.image_harness import ImageSite
+from tests.support.image_harness import ImageHarness
 
 HOUR_US = 3_600_000_000
 
 
 @pytest.fixture
-def images(tmp_path: Path) -> Iterator[ImageSite]:
+def images(tmp_path: Path) -> Iterator[ImageHarness]:
     """An image service that may fetch from the loopback."""
-    made = ImageSite(tmp_path, settings={"download_allow": ["127.0.0.0/8"]})
+    made = ImageHarness(tmp_path, settings={"download_allow": ["127.0.0.0/8"]})
     yield made
     made.close()
 
@@ -188,7 +188,7 @@ def test_work_of_one_project_leaves_places_to_others(tmp_path: Path) -> None:
     assert second == []
 
 
-def test_an_import_that_dawdles_keeps_nobodys_images_waiting(images: ImageSite) -> None:
+def test_an_import_that_dawdles_keeps_nobodys_images_waiting(images: ImageHarness) -> None:
     """A tenant's own web server sends nothing more, for as many images as one likes: another tenant's image arrives."""
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -20,11 +20,11 @@ import pytest
 
 from networkd.agent.netns import tool, within
 from networkd.plan.conntrack_limits import NAME
-from networkd.plan.host_config import Ground
+from networkd.plan.host_config import HostConfig
 from networkd.plan.state import plan
 from networkd.plan.step import Rules, transaction
 from networkd.port_api import PortAPI
-from tests.support.network_harness import NetworkSite
+from tests.support.network_harness import NetworkHarness
 from tests.support.network_lab import Guest, laboratory, run, until
 
 pytestmark = pytest.mark.slow
@@ -41,7 +41,7 @@ class Cloud:
 
     def __init__(self, directory: Path, lab: Any) -> None:
         (directory / "site").mkdir()
-        self.lab, self.site = lab, NetworkSite(directory / "site")
+        self.lab, self.site = lab, NetworkHarness(directory / "site")
         self.host = lab.host(NODE, "192.0.2.1")
         run("ip", "-n", self.host.machine, "link", "add", "under", "type", "veth")
         run("ip", "-n", self.host.machine, "addr", "add", "192.0.2.1/24", "dev", "under")
@@ -113,7 +113,7 @@ class Cloud:
     def shrink(self, tracked_max: int = SMALL_TABLE) -> None:
         """The agent ends, and leaves shares of a small table, without the limit on new connections in a second, which would make tests take long."""
         self.host.stop()
-        wanted = plan(self.site.state(NODE), Ground(self.host.space, tracked_max=tracked_max))
+        wanted = plan(self.site.state(NODE), HostConfig(self.host.space, tracked_max=tracked_max))
         (table,) = (one for one in wanted.spaces[self.host.space].tables if one.name == NAME)
         slow = re.sub("limit rate over .* drop\n", "", table.text)
         text = transaction(Rules("", (msgspec.structs.replace(table, text=slow),)))

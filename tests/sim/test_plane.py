@@ -15,7 +15,7 @@ import msgspec
 import pytest
 
 from sim.plane.mutants import MUTANTS
-from sim.plane.run import Outcome, Play
+from sim.plane.run import Outcome, Scenario
 from sim.plane.stories import STORIES
 
 ROOT = Path(__file__).parents[2]
@@ -23,7 +23,7 @@ SEEDS_EACH_TIME = 4
 SEEDS = int(os.environ.get("RINGSTACK_PLANE_SEEDS", "250"))  # an hour on one core
 CHUNK = 50
 
-Run = Callable[[Play], Outcome]
+Run = Callable[[Scenario], Outcome]
 
 
 class Runner:
@@ -38,7 +38,7 @@ class Runner:
             stdout=subprocess.PIPE,
         )
 
-    def __call__(self, play: Play) -> Outcome:
+    def __call__(self, play: Scenario) -> Outcome:
         process = self._process
         assert process.stdin is not None
         assert process.stdout is not None
@@ -62,13 +62,13 @@ def run() -> Iterator[Run]:
 @pytest.mark.parametrize("story", sorted(STORIES))
 def test_what_was_wrong_once_is_right(run: Run, story: str) -> None:
     """A written-down history ends as its users were promised."""
-    assert not run(Play(0, story)).wrong
+    assert not run(Scenario(0, story)).wrong
 
 
 @pytest.mark.parametrize("seed", range(SEEDS_EACH_TIME))
 def test_every_promise_holds_under_faults(run: Run, seed: int) -> None:
     """Nothing lost, nothing given twice, nothing between two states, and nothing left once everything was deleted."""
-    assert not run(Play(seed)).wrong
+    assert not run(Scenario(seed)).wrong
 
 
 @pytest.mark.long
@@ -81,7 +81,7 @@ def test_every_promise_holds_for_long(first: int, nodes: int) -> None:
         bad = {
             seed: found
             for seed in range(first, first + CHUNK)
-            if (found := runner(Play(seed)).wrong)
+            if (found := runner(Scenario(seed)).wrong)
         }
     finally:
         runner.close()
@@ -92,7 +92,7 @@ def test_a_seed_gives_the_same_trace_in_every_process(run: Run) -> None:
     """The trace hash depends on the seed alone, not on the process or its hash seed."""
     other = Runner(hash_seed="77")
     try:
-        assert other(Play(1)).trace_hash == run(Play(1)).trace_hash
+        assert other(Scenario(1)).trace_hash == run(Scenario(1)).trace_hash
     finally:
         other.close()
 
@@ -100,4 +100,4 @@ def test_a_seed_gives_the_same_trace_in_every_process(run: Run) -> None:
 @pytest.mark.parametrize("mutant", sorted(MUTANTS))
 def test_a_rule_left_out_is_caught(run: Run, mutant: str) -> None:
     """Each mutant breaks a promise that the correct code keeps in the same story."""
-    assert run(Play(0, MUTANTS[mutant].story, frozenset({mutant}))).wrong, mutant
+    assert run(Scenario(0, MUTANTS[mutant].story, frozenset({mutant}))).wrong, mutant

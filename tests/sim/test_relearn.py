@@ -14,7 +14,7 @@ from sim.cluster import ObjectNode
 from store.cluster import Target
 from store.repair import resync
 from store.repair.agent import heal
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
 NAMES = [f"photo {number:02}" for number in range(20)]
@@ -190,7 +190,7 @@ def test_an_unreadable_record_is_healed_by_the_only_one_who_has_it(*, away: bool
         assert links is not None
         for _ in range(6):
             await cloud.cluster.proxies[0].repair()
-            await heal(links, cloud.store, Pace())
+            await heal(links, cloud.store, Throttle())
             await asyncio.sleep(5)
         assert one.device().status().damaged == 0
         assert await cloud.get("name") == b"the newest"

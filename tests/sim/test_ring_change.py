@@ -24,7 +24,7 @@ from store.cluster_store import ClusterStore
 from store.record import OBJECTS, BodyDigest, Draft, ObjectName
 from store.repair.peers import ask
 from store.repair.resync import relearn
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 from tests.sim.test_once import HISTORIES
 from tests.support.virtual_time import World, run
 
@@ -247,7 +247,7 @@ async def a_joiner_that_knows_nothing_yet(story: Story) -> tuple[str | None, str
     await tell(JOINING)
     await put_back(a, old)
     while a.device().state.doubt:
-        await relearn(links, store.registers, Pace(), links.placement.targets[a.number])
+        await relearn(links, store.registers, Throttle(), links.placement.targets[a.number])
         await asyncio.sleep(1)
     b.kill(power_loss=False)
     return "kept", await story.get()

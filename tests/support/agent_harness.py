@@ -18,15 +18,15 @@ from core.errors import Unavailable
 from core.sql.database import Database
 from sim.loop import SimLoop
 from sim.plane.database import Connection, path_of
-from tests.support.compute_harness import ComputeSite, NearLink
+from tests.support.compute_harness import ComputeHarness, NearLink
 from tests.support.databases import opened
-from tests.support.identity_harness import MovableEnv
+from tests.support.identity_harness import FakeClockEnv
 
 T = TypeVar("T")
 HOST = "host1"
 
 
-class VirtualEnv(MovableEnv):
+class VirtualEnv(FakeClockEnv):
     """Its clock is the loop's, and it has no threads."""
 
     def __init__(self, loop: SimLoop) -> None:
@@ -51,7 +51,7 @@ async def _connect(url: str) -> Connection:
 class Line(NearLink):
     """Requests of the methods in `lost` do not arrive; `reports` are those that did."""
 
-    def __init__(self, site: ComputeSite) -> None:
+    def __init__(self, site: ComputeHarness) -> None:
         super().__init__(site, HOST)
         self.lost: set[str] = set()
         self.reports: list[HostReport] = []
@@ -64,7 +64,7 @@ class Line(NearLink):
         return await super().call(method, path, body, **options)
 
 
-class AgentSite(ComputeSite):
+class AgentSite(ComputeHarness):
     """Nothing moves but while a test lets time pass (`wait`, `settle`)."""
 
     def __init__(self, directory: Path) -> None:
@@ -74,7 +74,7 @@ class AgentSite(ComputeSite):
         self.orders_file = directory / "orders.json"
         self._running: list[asyncio.Task[None]] = []
 
-    def _ground(self, url: str) -> tuple[asyncio.AbstractEventLoop, MovableEnv, Database]:
+    def _ground(self, url: str) -> tuple[asyncio.AbstractEventLoop, FakeClockEnv, Database]:
         loop = SimLoop()
         return loop, VirtualEnv(loop), opened(self.directory, url, _connect)
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from core.api.action import Actions
 from core.api.route import Route
-from core.api.schema import Shape
+from core.api.schema import ObjectSchema
 
 VALUES: list[Any] = [
     *(None, True, 0, -1, 1, 2**31, 2**63, 2**70, 1.5, "", "x", "a\0b", "\ud7ff", "é" * 300, [], {}),
@@ -50,7 +50,7 @@ BLANK = re.compile(r"\{(\w+?)(?:_id)?\}")
 KNOWN_MAX = 50
 
 
-class Noise:
+class ApiFuzzer:
     """Requests to routes, in an order that a seed decides. Paths are whole, without a prefix."""
 
     def __init__(self, seed: int, routes: Sequence[Route], templates: Sequence[Any] = ()) -> None:
@@ -107,7 +107,7 @@ class Noise:
         return self._shaped(route.body)
 
     def _shaped(self, shape: Any) -> Any:
-        if not isinstance(shape, Shape) or self.rng.random() < 0.05:
+        if not isinstance(shape, ObjectSchema) or self.rng.random() < 0.05:
             return self._value()
         chosen = {name for name in shape.attributes if self.rng.random() < 0.5}
         names = sorted(chosen | set(shape.required))

@@ -36,7 +36,7 @@ from imaged.content import Contents
 from imaged.db import images
 from imaged.image_api import ImageAPI
 from tests.support.databases import opened
-from tests.support.identity_harness import MovableEnv, Reply, reply_of
+from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
 from tests.support.task_cleanup import end_all
 from volume.contract import BLOCK_STORAGE, IMAGES
 from volume.memory import MemoryVolumes
@@ -141,7 +141,7 @@ class MemoryNodes:
 class Images:
     """The image service itself beside block storage, over the same rows and volumes."""
 
-    def __init__(self, site: BlockSite, directory: Path) -> None:
+    def __init__(self, site: BlockStorageHarness, directory: Path) -> None:
         self._site = site
         site.run(migrate(site.database, IDENTITY))  # limits of projects are there
         self.library = site.run(
@@ -227,12 +227,12 @@ class MemoryChunks:
         return sorted(name for name in held if name.startswith(prefix))[:2]
 
 
-class BlockSite:
+class BlockStorageHarness:
     """The API behind one method, `call`; work is done when a test says `settle`, or after every call."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
-        self.env = MovableEnv()
+        self.env = FakeClockEnv()
         self.database = opened(directory, url)
         keys.create(directory / "keys", self.env)
         self.keyring = Keyring(directory / "keys")
@@ -294,7 +294,7 @@ class BlockSite:
 
         async def turn() -> None:
             async with self.database.write() as db:
-                for number, row in enumerate(await rows.rows(db, newest)):
+                for number, row in enumerate(await rows.fetch_all(db, newest)):
                     await rows.update(db, table, row["id"], {"created_us": number})
 
         self.run(turn())

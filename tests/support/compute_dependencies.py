@@ -32,7 +32,7 @@ from imaged import job_queue
 from imaged.app import make_service, open_library
 from imaged.db import images
 from imaged.image_api import Image, ImageAPI
-from imaged.service import Library
+from imaged.service import Service
 from networkd.db import ports
 from networkd.port_api import Binding, Port, PortAPI
 from networkd.tables import network as network_tables
@@ -40,7 +40,7 @@ from tests.support.block_harness import MemoryChunks, MemoryExports, MemoryNodes
 from volume.memory import MemoryVolumes
 
 if TYPE_CHECKING:
-    from tests.support.compute_harness import ComputeSite
+    from tests.support.compute_harness import ComputeHarness
 
 IMAGE = "11111111-0000-4000-8000-000000000001"
 NETWORK = "22222222-0000-4000-8000-000000000001"
@@ -48,10 +48,10 @@ DEMO, DEMO_USER = "d" * 32, "m" * 31 + "d"
 ADDRESS = "http://cloud.test:5000"
 
 
-class Below:
+class ComputeDependency:
     """One service: its own API (`api`), and transactions for tests."""
 
-    def __init__(self, site: ComputeSite, policy: Policy) -> None:
+    def __init__(self, site: ComputeHarness, policy: Policy) -> None:
         self.site = site
         self.own = RequestContext(policy, SERVICE)
         self.demo = RequestContext(policy, on_behalf(DEMO, DEMO_USER))
@@ -67,14 +67,16 @@ class Below:
 
     def rows(self, table: sa.Table) -> list[Row]:
         """All rows of a table."""
-        found: list[Row] = self.do(lambda db: rows.rows(db, sa.select(table)))
+        found: list[Row] = self.do(lambda db: rows.fetch_all(db, sa.select(table)))
         return found
 
 
-class Networks(Below):
+class Networks(ComputeDependency):
     """Networking with one shared network, `NETWORK`."""
 
-    def __init__(self, site: ComputeSite, authenticate: Authenticate, callbacks: Callbacks) -> None:
+    def __init__(
+        self, site: ComputeHarness, authenticate: Authenticate, callbacks: Callbacks
+    ) -> None:
         policy = Policy(networkd.rules.RULES, site.directory / "policy" / "network.yaml")
         super().__init__(site, policy)
         self.service = networkd.service.Service(
@@ -100,7 +102,7 @@ class Networks(Below):
         """All ports, by id."""
 
         async def found(db: Connection) -> dict[str, Port]:
-            held = await rows.rows(db, sa.select(ports.TABLE))
+            held = await rows.fetch_all(db, sa.select(ports.TABLE))
             return {row["id"]: await self.api.port(db, self.own, row["id"]) for row in held}
 
         shown: dict[str, Port] = self.do(found)
@@ -144,7 +146,7 @@ class CountedExports(MemoryExports):
         await super().close(attachment_id)
 
 
-async def nothing_to_do(library: Library, job: Row) -> Finish:
+async def nothing_to_do(library: Service, job: Row) -> Finish:
     """A job that is done at once."""
     del library, job
 
@@ -154,10 +156,12 @@ async def nothing_to_do(library: Library, job: Row) -> Finish:
     return finish
 
 
-class Images(Below):
+class Images(ComputeDependency):
     """The image service, with one image of a few bytes, `IMAGE`."""
 
-    def __init__(self, site: ComputeSite, authenticate: Authenticate, callbacks: Callbacks) -> None:
+    def __init__(
+        self, site: ComputeHarness, authenticate: Authenticate, callbacks: Callbacks
+    ) -> None:
         self.volumes = MemoryVolumes(site.env.wall_us)
         policy_file = site.directory / "policy" / "image.yaml"
         self.library = site.run(
@@ -207,7 +211,9 @@ class Images(Below):
         """All images, by id."""
 
         async def found(db: Connection) -> dict[str, Image]:
-            alive = await rows.rows(db, sa.select(images.TABLE).order_by(images.TABLE.c.created_us))
+            alive = await rows.fetch_all(
+                db, sa.select(images.TABLE).order_by(images.TABLE.c.created_us)
+            )
             return {
                 row["id"]: await self.api.image(db, self.own, row["id"])
                 for row in alive
@@ -218,11 +224,11 @@ class Images(Below):
         return shown
 
 
-class Volumes(Below):
+class Volumes(ComputeDependency):
     """Block Storage with volumes in memory."""
 
     def __init__(
-        self, site: ComputeSite, below: Images, authenticate: Authenticate, callbacks: Callbacks
+        self, site: ComputeHarness, below: Images, authenticate: Authenticate, callbacks: Callbacks
     ) -> None:
         policy = Policy(blockd.rules.RULES, site.directory / "policy" / "block.yaml")
         super().__init__(site, policy)
@@ -250,7 +256,7 @@ class Volumes(Below):
         """All volumes, by id."""
 
         async def found(db: Connection) -> dict[str, Volume]:
-            every = await rows.rows(db, sa.select(volumes.TABLE))
+            every = await rows.fetch_all(db, sa.select(volumes.TABLE))
             return {row["id"]: await self.api.volume(db, self.own, row["id"]) for row in every}
 
         shown: dict[str, Volume] = self.do(found)

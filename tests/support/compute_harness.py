@@ -23,9 +23,9 @@ from computed.agent.api_client import LinkedApi
 from computed.agent.fake_hypervisor import FakeHypervisor
 from computed.agent.freezer import Freezer
 from computed.agent.loop import Agent, Orders
-from computed.agent.nvram import Memory
+from computed.agent.nvram import NvramStore
 from computed.app import make_app, prepare, worker_of
-from computed.contract import Capacity, HostReport, HostWanted
+from computed.contract import Capacity, DesiredHostState, HostReport
 from computed.db import servers
 from computed.hostsync import desired_state, observed_state
 from computed.placement import app as placement
@@ -34,7 +34,7 @@ from computed.service import Service
 from computed.subscriptions import subscribe
 from core.api.client import Reply as ClientReply
 from core.api.fault import unauthorized
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.auth import keyring as keys
 from core.auth.authenticator import Authenticator
 from core.auth.identity import Identity
@@ -52,7 +52,7 @@ from core.sql.callbacks import Callbacks
 from core.sql.database import Connection, Database, migrate
 from tests.support.compute_dependencies import IMAGE, NETWORK, Images, Networks, Volumes
 from tests.support.databases import opened
-from tests.support.identity_harness import MovableEnv, Reply, reply_of
+from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
 from tests.support.task_cleanup import end_all
 
 ROLES = {
@@ -64,7 +64,7 @@ ROLES = {
 PROJECTS = {"admin": "a" * 32, "demo": "d" * 32, "other": "e" * 32, "service": "f" * 32}
 
 
-__all__ = ["IMAGE", "NETWORK", "PROJECTS", "ComputeSite"]
+__all__ = ["IMAGE", "NETWORK", "PROJECTS", "ComputeHarness"]
 
 
 class Killed(BaseException):
@@ -109,7 +109,7 @@ class FakeLine(NamedTuple):
 class FakeDaemons:
     """`computed.remote.Daemons` over the hosts of a site."""
 
-    def __init__(self, site: ComputeSite) -> None:
+    def __init__(self, site: ComputeHarness) -> None:
         self._site = site
 
     async def freeze(self, host: str, server_id: str, lease_id: str) -> None:
@@ -145,7 +145,7 @@ class LocalApi:
         self._host = host
         self.down = False
 
-    async def wanted(self, seen: str, wait_s: float) -> HostWanted:
+    async def wanted(self, seen: str, wait_s: float) -> DesiredHostState:
         while True:
             feed = self._service.wanted.of(self._host)
             mark = feed.mark
@@ -164,7 +164,7 @@ class LocalApi:
 class NearLink(ServiceLink):
     """A link of a host to the API in this process."""
 
-    def __init__(self, site: ComputeSite, host: str) -> None:
+    def __init__(self, site: ComputeHarness, host: str) -> None:
         self.app, self._node = site.app, host
 
     async def call(
@@ -182,7 +182,7 @@ class NearLink(ServiceLink):
         return ClientReply(found.status, found.headers, found.raw)
 
 
-class ComputeSite:
+class ComputeHarness:
     """The API behind one method, `call`."""
 
     def __init__(self, directory: Path, url: str = "", *, hosts: int = 2) -> None:
@@ -207,7 +207,7 @@ class ComputeSite:
             except Refused:
                 raise unauthorized() from None
 
-        apps, callbacks = LocalApps(), Callbacks()
+        apps, callbacks = InProcessClient(), Callbacks()
         self.run(
             migrate(self.database, authd.migrations.SCHEMA)
         )  # images are counted against limits
@@ -243,9 +243,9 @@ class ComputeSite:
             sizes = {"name": f"f{name}", "id": name, "ram": ram, "vcpus": 1, "disk": disk}
             self.admin("POST", "/flavors", {"flavor": sizes})
 
-    def _ground(self, url: str) -> tuple[asyncio.AbstractEventLoop, MovableEnv, Database]:
+    def _ground(self, url: str) -> tuple[asyncio.AbstractEventLoop, FakeClockEnv, Database]:
         """Where it runs: in real time."""
-        return asyncio.new_event_loop(), MovableEnv(), opened(self.directory, url)
+        return asyncio.new_event_loop(), FakeClockEnv(), opened(self.directory, url)
 
     def _count_writes(self) -> None:
         """A process may die after each of its write transactions."""
@@ -358,7 +358,7 @@ class ComputeSite:
         api = LocalApi(self.service, name)
         files = self.directory / f"files-{name}"
         files.mkdir()
-        memory = Memory(files, LinkedApi(NearLink(self, name), name))
+        memory = NvramStore(files, LinkedApi(NearLink(self, name), name))
         orders = Orders(self.directory / f"{name}.json")
         agent = Agent(name, fake, api, orders, memory=memory)
         self.fakes[name], self.apis[name], self.agents[name] = fake, api, agent

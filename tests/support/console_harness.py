@@ -22,7 +22,7 @@ from apid.operate.app import PREFIX, TYPE, make_app
 from apid.remote import Remote
 from apid.services.identity import open_identity
 from apid.storage import account_in
-from authd.authentication import door
+from authd.authentication import authenticator
 from computed.contract import Capacity
 from computed.db import hosts
 from core.http.server import Request, Response
@@ -30,9 +30,9 @@ from core.installation import Config, Installation, Secrets
 from core.observability.metrics import Metrics
 from dashboard.app import Console
 from dashboard.login import cookie_at
-from dashboard.login_links import Tickets
+from dashboard.login_links import LoginLinks
+from dashboard.request_context import ConsoleContext, PageRequest
 from dashboard.request_context import Reply as ApiReply
-from dashboard.request_context import Site, Visit
 from meterd.local_measures import LocalMeasures
 from meterd.points import MemoryPoints
 from sim.plane.remote import Agents, Chunks, Exports, Nodes
@@ -40,7 +40,7 @@ from sim.plane.site import SilentLog
 from tests.dashboard.visitor import Seen
 from tests.support.console_objects import Objects
 from tests.support.databases import opened
-from tests.support.identity_harness import MovableEnv
+from tests.support.identity_harness import FakeClockEnv
 from tests.support.operate_harness import OperateSite
 from tests.support.task_cleanup import end_all
 from volume.contract import BLOCK_STORAGE
@@ -79,7 +79,7 @@ class ConsoleSite:
     def __init__(self, directory: Path, *, ring: bool = False, objects: bool = False) -> None:
         self.ring = OperateSite(directory / "ring") if ring else None
         self.loop = asyncio.new_event_loop()
-        self.env = MovableEnv()
+        self.env = FakeClockEnv()
         self.database = opened(directory)
         self.calls: list[str] = []  # of pages to APIs, since the last page began
         self.sent_bytes = 0  # of the last page, as it went out
@@ -111,7 +111,9 @@ class ConsoleSite:
         if self.ring is not None:
             await self.ring.__aenter__()
             self.ring.service.apps.add(*apps)
-            apps.append(make_app(self.ring.service, door(authority, TYPE, PREFIX), ADDRESS))
+            apps.append(
+                make_app(self.ring.service, authenticator(authority, TYPE, PREFIX), ADDRESS)
+            )
         mounts = Mounts(self.env, apps, Metrics(), SilentLog())
         mounts.requests = plane.requests
 
@@ -121,14 +123,14 @@ class ConsoleSite:
 
         client: Any = store
         place = "http://cloud.test:8080", 8080, "region"
-        self.site = Site(self.env, counted, client, *place, Tickets(self.env))
+        self.site = ConsoleContext(self.env, counted, client, *place, LoginLinks(self.env))
         self.console = Console(self.site)
         self._loops = [asyncio.ensure_future(work()) for work in plane.loops]
 
     def ask(self, person: Person, method: str, target: str, body: Any = None) -> ApiReply:
         """One request to an API with somebody's own token: what no page does."""
         sent = {"x-auth-token": person.token}
-        visit = Visit(self.site, Request("GET", "/", "", {}), {})
+        visit = PageRequest(self.site, Request("GET", "/", "", {}), {})
         return self.run(visit.ask(method, target, body, headers=sent))
 
     def add_host(self) -> None:
@@ -137,7 +139,9 @@ class ConsoleSite:
 
         async def report() -> None:
             async with self.database.write() as db:
-                await hosts.hear(db, service, "host", Capacity(1, 8, 1, "fake", 1, "host"))
+                await hosts.record_heartbeat(
+                    db, service, "host", Capacity(1, 8, 1, "fake", 1, "host")
+                )
 
         self.run(report())
 

@@ -6,8 +6,8 @@ from typing import cast
 
 from msgspec import msgpack
 
-from authd.service import Authority
-from authd.token.lookups import LookUps
+from authd.service import Service
+from authd.token.lookups import Lookups
 from core.api.client import Reply
 from core.auth import identity_wire as wire
 from core.auth.authenticator import Authenticator
@@ -21,7 +21,7 @@ from core.rpc.service_server import whole
 from proxy.authenticator import LinkGate
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
 from proxy.encryption.store import EncryptedStore
-from proxy.router import Front
+from proxy.router import Router
 from proxy.s3.app import S3Front
 from proxy.swift.app import SwiftFront
 from ring.policy import Policy
@@ -34,9 +34,9 @@ POLICIES = (Policy(0, "gold", "replicated", replicas=3, is_default=True),)
 class DirectLink:
     """What `proxy.authenticator.LinkGate` asks of `core.auth.identity_client.IdentityLink`, of the identity service in the same process."""
 
-    def __init__(self, authority: Authority) -> None:
+    def __init__(self, authority: Service) -> None:
         self._verifier = Authenticator(authority.env, authority.keyring, authority.revoked)
-        self._look_ups = LookUps(authority)
+        self._look_ups = Lookups(authority)
 
     def verify(self, token: str) -> Identity:
         return self._verifier.verify(token)
@@ -59,13 +59,13 @@ class DirectLink:
 class Objects:
     """`call` is that of `core.api.client.Client`. `calls`: what was asked, since somebody last cleared it."""
 
-    def __init__(self, env: Env, authority: Authority, region: str) -> None:
+    def __init__(self, env: Env, authority: Service, region: str) -> None:
         masters = FixedMasters(b"m" * 32)
         model = MemoryStore(env.wall_us, POLICIES)
         store = EncryptedStore(model, env, masters, StoredKeys(model, env, masters))
         gate = LinkGate(cast("IdentityLink", DirectLink(authority)))
         dialects = S3Front(store, env, gate, region=region), SwiftFront(store, env, gate)
-        self._front = Front(env, *dialects, metrics=Metrics(), access=SilentLog())
+        self._front = Router(env, *dialects, metrics=Metrics(), access=SilentLog())
         self.model, self.traffic = model, self._front.traffic
         self.calls: list[str] = []
         self.cut_off = ""  # a header whose requests get no answer

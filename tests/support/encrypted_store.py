@@ -7,15 +7,15 @@ from typing import Any
 import msgspec
 
 from core.env import Env
-from proxy.encryption.bucket_default import Default
+from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.envelope import ATTRIBUTE
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
 from proxy.encryption.store import EncryptedStore
 from store.contract import Store
-from store.record import Found
+from store.record import StoredObject
 
 
-def encrypted(store: Store, env: Env, default: Default | None = None) -> EncryptedStore:
+def encrypted(store: Store, env: Env, default: BucketEncryption | None = None) -> EncryptedStore:
     """It encrypts what is asked for, or everything by the default."""
     masters = FixedMasters(b"m" * 32)
     return EncryptedStore(store, env, masters, StoredKeys(store, env, masters), default=default)
@@ -52,7 +52,7 @@ class Judged:
         }:
             return verb
 
-        async def call(*args: Any, **options: Any) -> Found:
+        async def call(*args: Any, **options: Any) -> StoredObject:
             found = await verb(*args, **options)
             attributes = Unsealed(found.record.attributes)
             return found._replace(

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from core.api.fault import unauthorized
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.api.server import ApiServer
 from core.auth.identity import Identity
 from core.auth.policy import Policy
@@ -22,7 +22,7 @@ from meterd.metrics.rules import RULES
 from meterd.points import MemoryPoints
 from meterd.service import Service
 from tests.support.databases import opened
-from tests.support.identity_harness import MovableEnv, Reply, reply_of
+from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
 from tests.support.task_cleanup import end_all
 
 
@@ -51,7 +51,7 @@ class GnocchiSite:
 
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
-        self.env = MovableEnv()
+        self.env = FakeClockEnv()
         self.database = opened(directory, url)
         self.points = MemoryPoints()
         self.service = Service(
@@ -61,7 +61,7 @@ class GnocchiSite:
             Policy((), directory / "alarming.yaml"),
             Policy((), directory / "prometheus.yaml"),
             LocalMeasures(self.points),
-            LocalApps(),
+            InProcessClient(),
             no_roles,
         )
         self.app = make_app(self.service, named, "http://cloud.test:5000")

@@ -17,7 +17,7 @@ from apid.iam.app import IAM, STS, make_app
 from apid.iam.rules import RULES
 from core.auth.policy import Policy
 from core.http.server import Request
-from tests.support.identity_harness import ADDRESS, IdentitySite
+from tests.support.identity_harness import ADDRESS, IdentityHarness
 
 SERVICES = {"iam": IAM, "sts": STS}
 HOST = ADDRESS.partition("//")[2]
@@ -31,7 +31,7 @@ class Key(NamedTuple):
     token: str | None = None
 
 
-class IamSite(IdentitySite):
+class IamSite(IdentityHarness):
     """`aws(action, key, …)` asks whichever service has the action."""
 
     def __init__(self, directory: Path, url: str = "") -> None:

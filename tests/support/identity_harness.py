@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from authd.app import make_app, open_authority
 from authd.bootstrap import Plan, bootstrap
-from authd.service import Authority
+from authd.service import Service
 from core.auth import keyring as keys
 from core.auth.keyring import Keyring
 from core.http.server import Request, Response
@@ -27,7 +27,7 @@ ADDRESS = "http://cloud.test:5000"
 T = TypeVar("T")
 
 
-class MovableEnv(RealEnv):
+class FakeClockEnv(RealEnv):
     """The real world, except that the test may move the clock."""
 
     def __init__(self) -> None:
@@ -56,19 +56,19 @@ class Reply(NamedTuple):
     raw: bytes
 
 
-class IdentitySite:
+class IdentityHarness:
     """The API behind one method, `call`; tokens of the admin and of the demo user are made when asked for."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
         self.directory = directory
         self.loop = asyncio.new_event_loop()
-        self.env = MovableEnv()
+        self.env = FakeClockEnv()
         self.database = opened(directory, url)
         self.policy_file = directory / "policy" / "identity.yaml"
         keys.create(directory / "keys", self.env)
         self.keyring = Keyring(directory / "keys")
         self.keyring.load()
-        self.authority: Authority = self.run(
+        self.authority: Service = self.run(
             open_authority(
                 self.env,
                 self.database,

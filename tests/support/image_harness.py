@@ -26,10 +26,10 @@ from core.sql.callbacks import Callbacks
 from core.sql.database import Database, migrate
 from imaged.app import make_service, open_library
 from imaged.db import images
-from imaged.service import Library
+from imaged.service import Service
 from imaged.settings import FILE
 from tests.support.databases import opened
-from tests.support.identity_harness import MovableEnv, Reply
+from tests.support.identity_harness import FakeClockEnv, Reply
 from tests.support.task_cleanup import end_all
 from volume.contract import Volumes
 from volume.memory import MemoryVolumes
@@ -50,7 +50,7 @@ MIB = 1 << 20
 class Runner:
     """The worker, run by hand."""
 
-    def __init__(self, worker: Worker[Library]) -> None:
+    def __init__(self, worker: Worker[Service]) -> None:
         self._worker = worker
         self.run_for_ever = worker.run_for_ever
 
@@ -60,7 +60,7 @@ class Runner:
         await self._worker.tidy()
 
 
-class ImageSite:
+class ImageHarness:
     """The API behind one method, `call`. Callers are written `role` or `role@project`."""
 
     def __init__(
@@ -74,7 +74,7 @@ class ImageSite:
         self.directory = directory
         self.url = url or f"sqlite+aiosqlite:///{directory}/cloud.db"
         self.loop = asyncio.new_event_loop()
-        self.env = MovableEnv()
+        self.env = FakeClockEnv()
         self._databases: list[Database] = []  # of all processes that there have been
         self.volumes: Volumes = volumes or MemoryVolumes(self.env.wall_us)
         if settings is not None:

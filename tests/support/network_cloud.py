@@ -10,7 +10,7 @@ from pathlib import Path
 import msgspec
 
 from networkd.agent.netns import tool
-from tests.support.network_harness import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkHarness
 from tests.support.network_lab import Guest, Host, Lab, laboratory, run
 
 UNDERLAY = "192.0.2"
@@ -22,7 +22,7 @@ class Cloud:
     def __init__(self, directory: Path, lab: Lab, count: int, mtu: int) -> None:
         (directory / "site").mkdir()
         self.lab = lab
-        self.site = NetworkSite(directory / "site")
+        self.site = NetworkHarness(directory / "site")
         self.hosts = [
             lab.host(f"node{number}", f"{UNDERLAY}.{number}") for number in range(1, count + 1)
         ]

@@ -26,7 +26,7 @@ from networkd.contract import HostState
 from networkd.rules import RULES
 from networkd.service import Service
 from tests.support.databases import opened
-from tests.support.identity_harness import MovableEnv, Reply, reply_of
+from tests.support.identity_harness import FakeClockEnv, Reply, reply_of
 from tests.support.task_cleanup import end_all
 
 ROLES = {
@@ -44,12 +44,12 @@ PATHS = {
 Item = dict[str, Any]
 
 
-class NetworkSite:
+class NetworkHarness:
     """The API behind one method, `call`."""
 
     def __init__(self, directory: Path, url: str = "") -> None:
         self.loop = asyncio.new_event_loop()
-        self.env = MovableEnv()
+        self.env = FakeClockEnv()
         self.database = opened(directory, url)
         keys.create(directory / "keys", self.env)
         self.keyring = Keyring(directory / "keys")

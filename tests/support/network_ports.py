@@ -10,7 +10,7 @@ from core.api.context import RequestContext
 from core.auth.policy import Policy
 from core.sql.database import Connection
 from networkd.port_api import Binding, Port, PortAPI
-from tests.support.network_harness import PROJECTS, Item, NetworkSite
+from tests.support.network_harness import PROJECTS, Item, NetworkHarness
 
 NO_RULES = Policy((), Path("none"))  # of a service above: its rules say nothing here
 ON_NODE1 = Binding("server-1", "compute:nova", "node1")
@@ -18,7 +18,7 @@ ON_NODE1 = Binding("server-1", "compute:nova", "node1")
 Act = Callable[[PortAPI, Connection, RequestContext], Awaitable[Any]]
 
 
-def do(site: NetworkSite, act: Act, who: str = "demo") -> Any:
+def do(site: NetworkHarness, act: Act, who: str = "demo") -> Any:
     """One transaction of a service above, for somebody."""
 
     async def run() -> Any:
@@ -29,7 +29,7 @@ def do(site: NetworkSite, act: Act, who: str = "demo") -> Any:
     return site.run(run())
 
 
-def created(site: NetworkSite, network: Item, **more: Any) -> Port:
+def created(site: NetworkHarness, network: Item, **more: Any) -> Port:
     """A port for a server of demo's."""
     options = {"binding": ON_NODE1, "project_id": PROJECTS["demo"], **more}
     who = options.pop("who", "demo")

@@ -11,7 +11,7 @@ from apid.operate.app import make_app
 from apid.operate.rules import RULES
 from apid.operate.service import Service
 from core.api.app import App
-from core.api.in_process_client import LocalApps
+from core.api.in_process_client import InProcessClient
 from core.auth.identity import Identity
 from core.auth.policy import Policy
 from core.http.server import Request
@@ -42,7 +42,7 @@ class OperateSite(LocalCluster):
         epoch = self.epoch
         store.write_draft(Draft(epoch.settings, epoch.policies, epoch.devices))
         store.write(epoch)
-        apps = LocalApps()
+        apps = InProcessClient()
         apps.add(*others)
         policy = Policy(RULES, self.installation.policy / "operate.yaml")
         self.service = Service(self.env, self.installation, self.cluster, policy, apps)

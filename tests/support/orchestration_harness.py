@@ -15,7 +15,7 @@ from botocore.serialize import create_serializer
 
 from apid.iam.app import for_stack
 from apid.iam.rules import RULES as IAM_RULES
-from authd.service import Authority
+from authd.service import Service as Authority
 from core.api.context import RequestContext
 from core.auth.identity import Identity
 from core.auth.policy import Policy
@@ -37,7 +37,7 @@ from stackd.db import stacks
 from stackd.engine import converge
 from stackd.rules import RULES
 from stackd.service import Service
-from tests.support.compute_harness import PROJECTS, ComputeSite
+from tests.support.compute_harness import PROJECTS, ComputeHarness
 from tests.support.identity_harness import Reply
 from tests.support.object_store import ObjectStore
 
@@ -67,7 +67,7 @@ def template_of(outputs: Any = None, **resources: Any) -> dict[str, Any]:
     return {"heat_template_version": VERSION, "resources": resources, "outputs": told}
 
 
-def ask(site: StackSite, method: str, path: str, body: Any = None) -> Any:
+def ask(site: OrchestrationHarness, method: str, path: str, body: Any = None) -> Any:
     """The answer of another service to an administrator."""
     context = RequestContext(
         site.stackd.policy, on_behalf(PROJECTS["demo"], "someone", is_admin=True)
@@ -76,7 +76,7 @@ def ask(site: StackSite, method: str, path: str, body: Any = None) -> Any:
     return answer if status < 300 else status
 
 
-class StackSite(ComputeSite):
+class OrchestrationHarness(ComputeHarness):
     """`stack(method, path, body)` asks the Orchestration API, `aws(action, …)` that of CloudFormation."""
 
     def __init__(self, directory: Path) -> None:
@@ -186,7 +186,7 @@ class StackSite(ComputeSite):
         async def read() -> Row:
             async with self.database.read() as db:
                 found = stacks.TABLE.select().where(stacks.TABLE.c.name == name)
-                newest = await rows.first(db, found.order_by(stacks.TABLE.c.created_us.desc()))
+                newest = await rows.fetch_one(db, found.order_by(stacks.TABLE.c.created_us.desc()))
             assert newest is not None
             return newest
 
@@ -208,7 +208,7 @@ class StackSite(ComputeSite):
 
         async def forget() -> list[Any]:
             async with self.database.write() as db:
-                kept = await rows.rows(db, stacks.RESOURCES.select())
+                kept = await rows.fetch_all(db, stacks.RESOURCES.select())
                 await rows.delete(db, stacks.TABLE, stacks.TABLE.c.id.is_not(None))
             return [(one["name"], one["action"], one["status"], one["reason"]) for one in kept]
 
@@ -237,7 +237,7 @@ class StackSite(ComputeSite):
                 busy = (table.c.status == stacks.IN_PROGRESS, table.c.owner_id.is_(None))
                 roots = [row.id for row in await db.execute(table.select().where(*busy))]
             for root in roots:
-                while await converge.advance(self.stackd, root):
+                while await converge.reconcile_stack_tree(self.stackd, root):
                     pass
             return bool(roots)
 
@@ -271,7 +271,9 @@ def model_of(action: str) -> OperationModel:
     return service.operation_model(action)
 
 
-def store_template(site: StackSite, who: str, body: bytes, name: str = "a%20b.yaml") -> None:
+def store_template(
+    site: OrchestrationHarness, who: str, body: bytes, name: str = "a%20b.yaml"
+) -> None:
     """An object of a project."""
     token = site.objects.token_of(PROJECTS[who], "u")
     for path, data in ((f"{who}-box", b""), (f"{who}-box/{name}", body)):

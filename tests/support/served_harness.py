@@ -12,7 +12,7 @@ from core.api.app import refusal
 from core.api.fault import Fault
 from core.api.server import ApiServer
 from core.http.server import Request, Response
-from tests.support.compute_harness import ComputeSite
+from tests.support.compute_harness import ComputeHarness
 
 T = TypeVar("T")
 REGION = "RegionOne"
@@ -21,7 +21,7 @@ REGION = "RegionOne"
 class ServedSite:
     """`env` is what OpenStack's clients read; `wait` lets one run in a thread, and answers it meanwhile."""
 
-    def __init__(self, site: ComputeSite, **services: str) -> None:
+    def __init__(self, site: ComputeHarness, **services: str) -> None:
         self.site = site
         self._server = ApiServer(self._handle)
         port = site.run(self._server.listen("127.0.0.1"))

@@ -11,13 +11,13 @@ from collections.abc import Callable
 
 from computed.agent import reconcile
 from computed.agent.reconcile import Step, steps
-from computed.contract import HostWanted, Hypervisor, Observed
+from computed.contract import DesiredHostState, Hypervisor, Observed
 from core.errors import NotFound, RingstackError
 
 log = logging.getLogger("ringstack.computed.host")
 
 
-class Hands:
+class StepExecutor:
     """One host's machines. `done`: the highest order carried out, by server id; keep it durably."""
 
     def __init__(
@@ -29,7 +29,7 @@ class Hands:
         self.faults: dict[str, str] = {}
         self._asked_s: dict[str, float] = {}
 
-    async def pass_once(self, wanted: HostWanted) -> int:
+    async def pass_once(self, wanted: DesiredHostState) -> int:
         """Observe and do what can be done now; how many steps there were."""
         found = steps(wanted, await self._hypervisor.observe(), self.done)
         left: set[str] = set()

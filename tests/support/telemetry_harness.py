@@ -33,7 +33,7 @@ from tests.model.memory_store import MemoryStore
 from tests.support.compute_harness import PROJECTS, NearLink
 from tests.support.identity_harness import Reply
 from tests.support.local_cluster import POLICIES
-from tests.support.orchestration_harness import StackSite
+from tests.support.orchestration_harness import OrchestrationHarness
 
 KEY = Ed25519PrivateKey.from_private_bytes(b"k" * 32)
 
@@ -46,7 +46,7 @@ class MeterLink(NearLink):
         self.app = site.apps["/metric"]
 
 
-class MeterSite(StackSite):
+class MeterSite(OrchestrationHarness):
     """`metric(method, path, body)` asks the Metric API, `alarming(…)` that of alarms."""
 
     def __init__(self, directory: Path) -> None:

@@ -13,7 +13,7 @@ from hypothesis import HealthCheck, given, settings
 from networkd.agent.dnsmasq import configuration
 from networkd.agent.netns import tool
 from networkd.contract import HostState
-from networkd.plan.host_config import Ground
+from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import Plan
 from networkd.plan.state import plan
 from networkd.plan.step import Rules, transaction
@@ -21,7 +21,7 @@ from tests.support.network_lab import install, run
 from tests.support.network_states import states
 
 pytestmark = pytest.mark.slow
-GROUND = Ground("rs-12345678", tunnel_address="192.0.2.1")
+GROUND = HostConfig("rs-12345678", tunnel_address="192.0.2.1")
 
 
 @pytest.fixture(scope="module")

@@ -28,13 +28,13 @@ VALUES = {
     "blockd.contract.ExportInfo",
     "blockd.contract.ExportRow",
     "blockd.contract.Limits",
-    "core.api.call.Call",
+    "core.api.call.ApiRequest",
     "core.http.server.Request",
     "core.http.server.Response",
     "core.http.server.header_text",  # decodes a header
     "core.http.server.is_header_name",  # looks at a text
     "core.sql.rows.Row",
-    "meterd.metrics.reading.Asked",
+    "meterd.metrics.reading.MeasuresQuery",
     "objectd.index.interface.BAD_ROW",
     "objectd.index.interface.Index",
     "proxy.large_objects.DYNAMIC_SEGMENTS_MAX",

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any, NamedTuple
 
-from dashboard.request_context import Visit, checked
+from dashboard.request_context import PageRequest, raise_for_status
 
 SERVICE = "The operators' API"
 TOP = "/operate/v1"
@@ -33,9 +33,9 @@ STATES = {
 }
 
 
-async def ask(visit: Visit, method: str, path: str, body: Any = None) -> Any:
+async def ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """One request below /operate/v1. Raises RingstackError in the service's words."""
-    return checked(SERVICE, await visit.ask(method, TOP + path, body)).body
+    return raise_for_status(SERVICE, await visit.ask(method, TOP + path, body)).body
 
 
 class Absent(NamedTuple):

@@ -8,13 +8,13 @@ from typing import Any
 from core.http.message import Response
 from dashboard.pages.admin.common import ask
 from dashboard.render import show
-from dashboard.request_context import Visit
+from dashboard.request_context import PageRequest
 
 HYPERVISORS = "/compute/v2.1/os-hypervisors/detail"
 REQUESTS = 10
 
 
-async def nodes(visit: Visit) -> Response:
+async def nodes(visit: PageRequest) -> Response:
     """All of them; hosts of guests are left out when the compute service does not tell them."""
     found, slow, guests = await asyncio.gather(
         ask(visit, "GET", "/nodes"),

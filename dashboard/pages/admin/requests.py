@@ -10,7 +10,7 @@ from core.http.message import Response
 from dashboard import login
 from dashboard.pages.admin.common import ask
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit
+from dashboard.request_context import PREFIX, PageRequest
 
 
 class Bar(NamedTuple):
@@ -23,7 +23,7 @@ class Bar(NamedTuple):
     took_us: int | None  # None: no answer came in time
 
 
-async def request(visit: Visit) -> Response:
+async def request(visit: PageRequest) -> Response:
     """By its id, which every answer and every refusal has."""
     name = visit.query.get("id", "").strip()
     if not name:

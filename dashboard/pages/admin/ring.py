@@ -13,7 +13,7 @@ from dashboard import login
 from dashboard.charts import ring_chart
 from dashboard.pages.admin.common import STATES, ask, fill, headline
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, is_number
+from dashboard.request_context import PREFIX, PageRequest, is_number
 
 SLICES = 256
 STEERS: dict[str, tuple[str, str, Any]] = {
@@ -24,7 +24,7 @@ STEERS: dict[str, tuple[str, str, Any]] = {
 }
 
 
-async def ring(visit: Visit) -> Response:
+async def ring(visit: PageRequest) -> Response:
     """How it is now; it follows by itself what moves."""
     found = (await ask(visit, "GET", f"/ring?slices={SLICES}"))["ring"]
     places, devices = found["places"], {one["id"]: one for one in found["devices"]}
@@ -52,7 +52,7 @@ def grouped(devices: list[dict[str, Any]]) -> list[tuple[int, str, list[dict[str
     return [(zone, node, list(some)) for (_, zone, node), some in groupby(ordered, place)]
 
 
-async def change(visit: Visit, message: str = "") -> Response:
+async def change(visit: PageRequest, message: str = "") -> Response:
     """What is staged, what it would move, and the forms to stage more."""
     found, planned = await asyncio.gather(
         ask(visit, "GET", "/ring"), ask(visit, "GET", "/ring/plan")
@@ -73,7 +73,7 @@ async def change(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def _staged(visit: Visit, method: str, path: str, body: Any = None) -> Response:
+async def _staged(visit: PageRequest, method: str, path: str, body: Any = None) -> Response:
     """Stage something, and show what comes of it; what is refused is said beside the form."""
     try:
         await ask(visit, method, path, body)
@@ -84,7 +84,7 @@ async def _staged(visit: Visit, method: str, path: str, body: Any = None) -> Res
     return login.led(f"{PREFIX}/ring/change")
 
 
-async def add_device(visit: Visit) -> Response:
+async def add_device(visit: PageRequest) -> Response:
     """Stage a disk."""
     wanted: dict[str, Any] = {"path": visit.field("directory")}
     if visit.field("node"):
@@ -95,7 +95,7 @@ async def add_device(visit: Visit) -> Response:
     return await _staged(visit, "POST", "/ring/devices", {"device": wanted})
 
 
-async def change_device(visit: Visit) -> Response:
+async def change_device(visit: PageRequest) -> Response:
     """Stage another weight for a device, its removal, or an empty one in its place."""
     path, action = f"/ring/devices/{quote(visit.place['device'], safe='')}", visit.place["action"]
     if action == "weigh":
@@ -116,7 +116,7 @@ def _number(text: str) -> float | str:
         return text
 
 
-async def steer(visit: Visit) -> Response:
+async def steer(visit: PageRequest) -> Response:
     """Apply what was shown, or hold, go on with, or turn back what moves."""
     action = visit.place["action"]
     if action == "apply":

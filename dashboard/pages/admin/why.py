@@ -9,12 +9,12 @@ from core.errors import RingstackError
 from core.http.message import Response
 from dashboard.pages.admin.common import ask
 from dashboard.render import show
-from dashboard.request_context import Visit
+from dashboard.request_context import PageRequest
 
 SIGNS = {"good": "", "older": "warn", "absent": "bad", "bad": "bad", "silent": "bad"}
 
 
-async def why(visit: Visit) -> Response:
+async def why(visit: PageRequest) -> Response:
     """`object` is BUCKET/NAME of the visitor's project, `server` an id; without either there is only the question."""
     wanted, server = visit.query.get("object", ""), visit.query.get("server", "")
     bucket, _, name = wanted.partition("/")

@@ -16,7 +16,7 @@ from dashboard.pages.compute.servers import VERSION as COMPUTE_VERSION
 from dashboard.pages.compute.servers import State
 from dashboard.pages.identity.client import Directory
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, checked, end_each, reason_of
+from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status, reason_of
 
 SERVICE = "The image service"
 TOP = "/image/v2/images"
@@ -58,9 +58,11 @@ def described(url: str) -> tuple[str, str]:
     return (name if kind else file), kind
 
 
-async def _ask(visit: Visit, method: str, path: str, body: Any = None) -> Any:
+async def _ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     headers = PATCH if method == "PATCH" else None
-    return checked(SERVICE, await visit.ask(method, TOP + path, body, headers=headers)).body
+    return raise_for_status(
+        SERVICE, await visit.ask(method, TOP + path, body, headers=headers)
+    ).body
 
 
 def image_url(image_id: str) -> str:
@@ -68,7 +70,7 @@ def image_url(image_id: str) -> str:
     return f"{PREFIX}/image/{quote(image_id, safe='')}"
 
 
-async def images(visit: Visit) -> Response:
+async def images(visit: PageRequest) -> Response:
     """Images that the project can use, a hundred at a time, and what others offer to it.
 
     Administrators are told of all projects' images, of whatever name, so they ask for their own and the public ones.
@@ -94,14 +96,14 @@ async def images(visit: Visit) -> Response:
     )
 
 
-async def new_image(visit: Visit, message: str = "") -> Response:
+async def new_image(visit: PageRequest, message: str = "") -> Response:
     """The forms, for an address and for a file."""
     form = {name: visit.field(name) for name in ("name", "url", "format")}
     status = 400 if message else 200
     return await show(visit, "new-image.html", status, message=message, formats=FORMATS, form=form)
 
 
-async def make_image(visit: Visit) -> Response:
+async def make_image(visit: PageRequest) -> Response:
     """An image whose bytes are fetched from an address, or come next from the browser (`take_file`)."""
     url = visit.field("url").strip()
     name, kind = described(url)
@@ -128,7 +130,7 @@ async def make_image(visit: Visit) -> Response:
     return login.led(image_url(made))
 
 
-async def take_file(visit: Visit) -> Response:
+async def take_file(visit: PageRequest) -> Response:
     """The bytes of an image, from the page's script to the image service as they come."""
     path = f"{TOP}/{quote(visit.place['image'], safe='')}/file"
     reply = await visit.ask("PUT", path, visit.request.body, headers=OCTETS)
@@ -136,7 +138,7 @@ async def take_file(visit: Visit) -> Response:
     return Response(reply.status, [("Content-Type", "text/plain; charset=utf-8")], told.encode())
 
 
-async def image(visit: Visit, message: str = "") -> Response:
+async def image(visit: PageRequest, message: str = "") -> Response:
     """One image: how far it has come, or who uses it and with whom it is shared."""
     image_id = quote(visit.place["image"], safe="")
     found = await _ask(visit, "GET", f"/{image_id}")
@@ -163,14 +165,14 @@ async def image(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def _members(visit: Visit, found: dict[str, Any]) -> list[dict[str, Any]]:
+async def _members(visit: PageRequest, found: dict[str, Any]) -> list[dict[str, Any]]:
     if found["visibility"] != "shared":
         return []
     members: list[dict[str, Any]] = (await _ask(visit, "GET", f"/{found['id']}/members"))["members"]
     return members
 
 
-async def _users(visit: Visit, image_id: str) -> dict[str, list[dict[str, Any]]]:
+async def _users(visit: PageRequest, image_id: str) -> dict[str, list[dict[str, Any]]]:
     """Servers and volumes of the project that began from an image."""
     holding = urlencode({"glance_metadata": str({"image_id": image_id}), "limit": ROWS_MAX})
     servers, volumes = await asyncio.gather(
@@ -180,12 +182,12 @@ async def _users(visit: Visit, image_id: str) -> dict[str, list[dict[str, Any]]]
         visit.ask("GET", f"/volume/v3/{visit.session.project_id}/volumes?{holding}"),
     )
     return {
-        "server": checked(COMPUTE_SERVICE, servers).body["servers"],
-        "volume": checked("The block storage service", volumes).body["volumes"],
+        "server": raise_for_status(COMPUTE_SERVICE, servers).body["servers"],
+        "volume": raise_for_status("The block storage service", volumes).body["volumes"],
     }
 
 
-async def act(visit: Visit) -> Response:
+async def act(visit: PageRequest) -> Response:
     """Share an image with a project or no longer, open it to all, or take what another project offers."""
     action, image_id = visit.place["action"], quote(visit.place["image"], safe="")
     try:
@@ -194,7 +196,7 @@ async def act(visit: Visit) -> Response:
             await _ask(visit, "POST", f"/{image_id}/members", {"member": member})
         elif action == "unshare":
             members = visit.form.get("member", [])
-            await end_each(
+            await delete_each(
                 members,
                 lambda one: _ask(visit, "DELETE", f"/{image_id}/members/{quote(one, safe='')}"),
             )
@@ -215,7 +217,7 @@ async def act(visit: Visit) -> Response:
     return login.led(image_url(visit.place["image"]))
 
 
-async def _project(visit: Visit, told: str) -> str:
+async def _project(visit: PageRequest, told: str) -> str:
     """The id of a project: of the visitor's own by name, of others for who may look them up. Raises Refused."""
     own = await login.projects_of(visit, visit.session)
     found = [one["id"] for one in own if one["name"] == told]
@@ -230,7 +232,7 @@ async def _project(visit: Visit, told: str) -> str:
         raise Refused("NoProject", text) from None
 
 
-async def delete(visit: Visit) -> Response:
+async def delete(visit: PageRequest) -> Response:
     """Ask once, naming what is meant and what began from it; then delete images."""
     chosen = visit.form.get("image", [])
     if not chosen:
@@ -249,5 +251,5 @@ async def delete(visit: Visit) -> Response:
         return await show(
             visit, "sure.html", kind="image", items=items, plural="images", hanging=hanging
         )
-    await end_each(chosen, lambda one: _ask(visit, "DELETE", f"/{quote(one, safe='')}"))
+    await delete_each(chosen, lambda one: _ask(visit, "DELETE", f"/{quote(one, safe='')}"))
     return login.led(f"{PREFIX}/images")

@@ -11,7 +11,7 @@ from core.errors import Refused, RingstackError
 from core.http.message import Response
 from dashboard import login
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, checked, end_each, is_number
+from dashboard.request_context import PREFIX, PageRequest, delete_each, is_number, raise_for_status
 
 SERVICE, NETWORK, IMAGE = "The compute service", "The network service", "The image service"
 VOLUMES = "The block storage service"
@@ -98,24 +98,26 @@ def disks_of(
     return [known.get(one) or Disk(one, one) for one in chosen]
 
 
-def detaching(visit: Visit, volume_id: str) -> str:
+def detaching(visit: PageRequest, volume_id: str) -> str:
     """The query of the page after a detachment: no API tells of one before it is over, nor of one that a guest refuses."""
     until_s = visit.site.env.wall_us() // 1_000_000 + DETACH_S
     return urlencode({"leaving": volume_id, "until": until_s})
 
 
-def leaving_of(visit: Visit) -> str:
+def leaving_of(visit: PageRequest) -> str:
     """The volume that a page is to wait for, see `detaching`."""
     until_s = visit.query.get("until", "")
     waits = is_number(until_s) and visit.site.env.wall_us() < int(until_s) * 1_000_000
     return visit.query.get("leaving", "") if waits else ""
 
 
-async def _ask(visit: Visit, method: str, path: str, body: Any = None) -> Any:
-    return checked(SERVICE, await visit.ask(method, TOP + path, body, headers=VERSION)).body
+async def _ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+    return raise_for_status(
+        SERVICE, await visit.ask(method, TOP + path, body, headers=VERSION)
+    ).body
 
 
-async def first_port(visit: Visit, server_id: str) -> str:
+async def first_port(visit: PageRequest, server_id: str) -> str:
     """A server's first port. Raises Refused.
 
     Compute knows them; ports themselves say whose they are in the words of who made them.
@@ -127,7 +129,7 @@ async def first_port(visit: Visit, server_id: str) -> str:
     return str(ports[0]["port_id"])
 
 
-async def server_names(visit: Visit) -> dict[str, str]:
+async def server_names(visit: PageRequest) -> dict[str, str]:
     """Names of the project's servers by id, a thousand of them."""
     if not visit.session.offers("servers"):
         return {}
@@ -140,7 +142,7 @@ def server_url(server_id: str) -> str:
     return f"{PREFIX}/server/{quote(server_id, safe='')}"
 
 
-async def _is_hostless(visit: Visit) -> bool:
+async def _is_hostless(visit: PageRequest) -> bool:
     """No host takes a server: there is none, or all are disabled. Who is not told may try."""
     reply = await visit.ask("GET", f"{TOP}/os-availability-zone", headers=VERSION)
     return reply.status == 200 and not any(
@@ -148,7 +150,7 @@ async def _is_hostless(visit: Visit) -> bool:
     )
 
 
-async def servers(visit: Visit) -> Response:
+async def servers(visit: PageRequest) -> Response:
     """All servers of the project, a hundred at a time."""
     after = visit.query.get("after", "")
     marker = f"&marker={quote(after, safe='')}" if after else ""
@@ -163,7 +165,7 @@ async def servers(visit: Visit) -> Response:
     )
 
 
-async def new_server(visit: Visit, message: str = "") -> Response:
+async def new_server(visit: PageRequest, message: str = "") -> Response:
     """The form, with what there is to choose from; none where it could only fail."""
     if await _is_hostless(visit):
         return await show(
@@ -175,7 +177,7 @@ async def new_server(visit: Visit, message: str = "") -> Response:
         visit.ask("GET", "/network/v2.0/networks"),
         _images(visit),
     )
-    known = usable(visit, checked(NETWORK, networks).body["networks"])
+    known = usable(visit, raise_for_status(NETWORK, networks).body["networks"])
     return await show(
         visit,
         "new-server.html",
@@ -193,7 +195,7 @@ async def new_server(visit: Visit, message: str = "") -> Response:
     )
 
 
-def usable(visit: Visit, known: list[dict[str, Any]]) -> list[dict[str, Any]]:
+def usable(visit: PageRequest, known: list[dict[str, Any]]) -> list[dict[str, Any]]:
     """Networks to choose from: administrators are told all projects' by the API, and whoever owns one may name it as he likes."""
     own = visit.session.project_id
     return [
@@ -201,12 +203,12 @@ def usable(visit: Visit, known: list[dict[str, Any]]) -> list[dict[str, Any]]:
     ]
 
 
-async def _images(visit: Visit) -> list[dict[str, Any]]:
+async def _images(visit: PageRequest) -> list[dict[str, Any]]:
     """The project's images, then everybody's, then what others share: administrators are told all projects', of whatever name."""
 
     async def listed(query: str) -> list[dict[str, Any]]:
         reply = await visit.ask("GET", f"/image/v2/images?status=active&limit={IMAGES_MAX}&{query}")
-        return list(checked(IMAGE, reply).body["images"])
+        return list(raise_for_status(IMAGE, reply).body["images"])
 
     found = await listed("sort=name:asc")
     if not visit.session.is_admin:  # who is told of nothing else
@@ -223,7 +225,7 @@ async def _images(visit: Visit) -> list[dict[str, Any]]:
     return list({one["id"]: one for part in parts for one in part}.values())
 
 
-async def make_server(visit: Visit) -> Response:
+async def make_server(visit: PageRequest) -> Response:
     """Start a server, with a new key pair and an address for the outside if asked; what is refused is said beside the form.
 
     Of a pair that is made here, the private key is shown once.
@@ -264,13 +266,15 @@ async def make_server(visit: Visit) -> Response:
     return login.led(server_url(server_id))
 
 
-async def _open_to_outside(visit: Visit, server_id: str, network_id: str) -> None:
+async def _open_to_outside(visit: PageRequest, server_id: str, network_id: str) -> None:
     """Give a server's first port an address of an outside network."""
     wanted = {"floating_network_id": network_id, "port_id": await first_port(visit, server_id)}
-    checked(NETWORK, await visit.ask("POST", "/network/v2.0/floatingips", {"floatingip": wanted}))
+    raise_for_status(
+        NETWORK, await visit.ask("POST", "/network/v2.0/floatingips", {"floatingip": wanted})
+    )
 
 
-async def _last_words(visit: Visit, server_id: str) -> str:
+async def _last_words(visit: PageRequest, server_id: str) -> str:
     """What a server has last written to its serial line, or why nobody can tell."""
     wanted = {"os-getConsoleOutput": {"length": LINES}}
     try:
@@ -280,7 +284,7 @@ async def _last_words(visit: Visit, server_id: str) -> str:
     return CONTROLS.sub("", log[-LOG_CHARS:])
 
 
-async def server(visit: Visit, private_key: str = "") -> Response:
+async def server(visit: PageRequest, private_key: str = "") -> Response:
     """One server; its last words are left out when nobody can tell them."""
     server_id = quote(visit.place["server"], safe="")
     found = (await _ask(visit, "GET", f"/servers/{server_id}"))["server"]
@@ -288,13 +292,13 @@ async def server(visit: Visit, private_key: str = "") -> Response:
     path = f"/volume/v3/{visit.session.project_id}/volumes/detail?limit={ROWS_MAX}"
     volumes: list[dict[str, Any]] = []
     if visit.session.offers("volumes"):
-        volumes = checked(VOLUMES, await visit.ask("GET", path)).body["volumes"]
+        volumes = raise_for_status(VOLUMES, await visit.ask("GET", path)).body["volumes"]
     ports = [one for some in found["addresses"].values() for one in some]
     is_open = any(one["OS-EXT-IPS:type"] == "floating" for one in ports)
     outside: list[dict[str, Any]] = []
     if ports and not is_open and visit.session.offers("networks"):
         reply = await visit.ask("GET", "/network/v2.0/networks?router:external=true")
-        outside = checked(NETWORK, reply).body["networks"]
+        outside = raise_for_status(NETWORK, reply).body["networks"]
     return await show(
         visit,
         "server.html",
@@ -311,7 +315,7 @@ async def server(visit: Visit, private_key: str = "") -> Response:
     )
 
 
-async def act(visit: Visit) -> Response:
+async def act(visit: PageRequest) -> Response:
     """Start, stop or restart a server, make an image of its disk, attach another, or open it to the outside."""
     server_id, action = visit.place["server"], visit.place["action"]
     if action == "image":
@@ -331,18 +335,18 @@ async def act(visit: Visit) -> Response:
     return login.led(server_url(server_id))
 
 
-async def _console_url(visit: Visit, protocol: str, kind: str) -> str:
+async def _console_url(visit: PageRequest, protocol: str, kind: str) -> str:
     wanted = {"remote_console": {"protocol": protocol, "type": kind}}
     path = f"/servers/{quote(visit.place['server'], safe='')}/remote-consoles"
     return str((await _ask(visit, "POST", path, wanted))["remote_console"]["url"])
 
 
-async def screen(visit: Visit) -> Response:
+async def screen(visit: PageRequest) -> Response:
     """Lead the browser to the server's screen."""
     return login.led(await _console_url(visit, "vnc", "novnc"))
 
 
-async def serial(visit: Visit) -> Response:
+async def serial(visit: PageRequest) -> Response:
     """A terminal on the server's serial line, which goes on from its last words."""
     server_id = quote(visit.place["server"], safe="")
     found = (await _ask(visit, "GET", f"/servers/{server_id}"))["server"]
@@ -355,7 +359,7 @@ async def serial(visit: Visit) -> Response:
     return await show(visit, "serial.html", line=line, log=log, **shown)
 
 
-async def delete(visit: Visit) -> Response:
+async def delete(visit: PageRequest) -> Response:
     """Ask once, naming what is meant; then delete servers."""
     chosen = visit.form.get("server", [])
     if not chosen:
@@ -364,5 +368,5 @@ async def delete(visit: Visit) -> Response:
         found = [await _ask(visit, "GET", f"/servers/{quote(one, safe='')}") for one in chosen]
         items = [(one["server"]["id"], one["server"]["name"]) for one in found]
         return await show(visit, "sure.html", kind="server", items=items, plural="servers")
-    await end_each(chosen, lambda one: _ask(visit, "DELETE", f"/servers/{quote(one, safe='')}"))
+    await delete_each(chosen, lambda one: _ask(visit, "DELETE", f"/servers/{quote(one, safe='')}"))
     return login.led(f"{PREFIX}/servers")

@@ -12,7 +12,7 @@ from core.http.message import Response
 from dashboard import login
 from dashboard.charts import stack_graph
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, checked, end_each
+from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
 SERVICE = "The orchestration service"
 ROWS_MAX = 100
@@ -30,10 +30,10 @@ outputs:
 HOWS = ("replaced", "updated", "added", "deleted", "unchanged")
 
 
-async def ask(visit: Visit, method: str, path: str, body: Any = None) -> Any:
+async def ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """One request to the service. Raises as `checked`."""
     target = f"/orchestration/v1/{visit.session.project_id}{path}"
-    return checked(SERVICE, await visit.ask(method, target, body)).body
+    return raise_for_status(SERVICE, await visit.ask(method, target, body)).body
 
 
 def _path(name: str) -> str:
@@ -54,7 +54,7 @@ def given_parameters(text: str) -> dict[str, str]:
     return found
 
 
-async def stacks(visit: Visit) -> Response:
+async def stacks(visit: PageRequest) -> Response:
     """All stacks of the project."""
     after = visit.query.get("after", "")
     query = urlencode({"limit": ROWS_MAX, **({"marker": after} if after else {})})
@@ -68,7 +68,7 @@ async def stacks(visit: Visit) -> Response:
     )
 
 
-async def new_stack(visit: Visit, message: str = "") -> Response:
+async def new_stack(visit: PageRequest, message: str = "") -> Response:
     """A template to begin with."""
     given = {name: visit.field(name) for name in ("name", "template", "parameters")}
     given["template"] = given["template"] or EXAMPLE
@@ -77,7 +77,7 @@ async def new_stack(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def make_stack(visit: Visit) -> Response:
+async def make_stack(visit: PageRequest) -> Response:
     """Make what the template says, or say what is wrong in it."""
     body: dict[str, Any] = {
         "stack_name": visit.field("name"),
@@ -94,7 +94,7 @@ async def make_stack(visit: Visit) -> Response:
     return login.led(f"{PREFIX}/stack/{made['stack']['id']}")
 
 
-async def stack(visit: Visit, message: str = "", changes: Any = None) -> Response:
+async def stack(visit: PageRequest, message: str = "", changes: Any = None) -> Response:
     """One stack: its outputs, what it is made of, and what has happened lately."""
     path = _path(visit.place["stack"])
     shown, resources, events = await asyncio.gather(
@@ -120,7 +120,7 @@ async def stack(visit: Visit, message: str = "", changes: Any = None) -> Respons
     )
 
 
-async def act(visit: Visit) -> Response:
+async def act(visit: PageRequest) -> Response:
     """See what a template would change, or change it; stop what is being changed."""
     action, path = visit.place["action"], _path(visit.place["stack"])
     body: dict[str, Any] = {}
@@ -144,12 +144,12 @@ async def act(visit: Visit) -> Response:
     return login.led(f"{PREFIX}/stack/{quote(visit.place['stack'], safe='')}")
 
 
-async def delete(visit: Visit) -> Response:
+async def delete(visit: PageRequest) -> Response:
     """Ask once, naming what is meant; then delete stacks with all in them."""
     chosen = visit.form.get("stack", [])
     if chosen and visit.field("sure") != "yes":
         found = [(await ask(visit, "GET", _path(one)))["stack"] for one in chosen]
         items = [(one["id"], one["stack_name"]) for one in found]
         return await show(visit, "sure.html", kind="stack", items=items, plural="stacks")
-    await end_each(chosen, lambda one: ask(visit, "DELETE", _path(one)))
+    await delete_each(chosen, lambda one: ask(visit, "DELETE", _path(one)))
     return login.led(f"{PREFIX}/stacks")

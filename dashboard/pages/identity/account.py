@@ -6,15 +6,15 @@ from core.errors import Refused
 from core.http.message import Response
 from dashboard import login
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, checked
+from dashboard.request_context import PREFIX, PageRequest, raise_for_status
 
 
-async def account(visit: Visit, message: str = "") -> Response:
+async def account(visit: PageRequest, message: str = "") -> Response:
     """The page."""
     return await show(visit, "account.html", 400 if message else 200, message=message)
 
 
-async def change_password(visit: Visit) -> Response:
+async def change_password(visit: PageRequest) -> Response:
     """A new password, proven by the old one. It ends every log-in; this browser is logged in again at once."""
     session, password = visit.session, visit.field("password")
     if password != visit.field("again"):
@@ -23,10 +23,12 @@ async def change_password(visit: Visit) -> Response:
     if reply.status == 401:
         return await account(visit, "That is not your present password.")
     try:
-        checked("The identity service", reply)
+        raise_for_status("The identity service", reply)
     except Refused as error:
         return await account(visit, error.message)
     anew = await login.log_in_again(visit, session, password)
     if anew is None:  # it takes more than a password
-        return login.led(f"{PREFIX}/login", login.kept(visit.request, ""))
-    return login.led(f"{PREFIX}/account?changed=1", login.kept(visit.request, anew.token))
+        return login.led(f"{PREFIX}/login", login.set_cookie_header(visit.request, ""))
+    return login.led(
+        f"{PREFIX}/account?changed=1", login.set_cookie_header(visit.request, anew.token)
+    )

@@ -17,7 +17,7 @@ from dashboard.pages.identity.client import (
     proof_of,
 )
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, end_each
+from dashboard.request_context import PREFIX, PageRequest, delete_each
 
 ROWS_MAX = 100
 GRANT = re.compile(r"(projects|domains)/\w+/(users|groups)/\w+/roles/\w+")
@@ -62,7 +62,9 @@ def roles_of(listed: list[dict[str, Any]]) -> dict[str, str]:
     }
 
 
-async def people(visit: Visit, message: str = "", made: dict[str, str] | None = None) -> Response:
+async def people(
+    visit: PageRequest, message: str = "", made: dict[str, str] | None = None
+) -> Response:
     """Who has a role in a project, the visitor's own unless the path names one; others than administrators see their own roles."""
     session = visit.session
     directory = await directory_of(visit)
@@ -98,13 +100,13 @@ async def people(visit: Visit, message: str = "", made: dict[str, str] | None = 
     )
 
 
-def people_url(visit: Visit, project_id: str) -> str:
+def people_url(visit: PageRequest, project_id: str) -> str:
     """The page of a project's people."""
     own = project_id == visit.session.project_id
     return f"{PREFIX}/people" if own else f"{PREFIX}/project/{quote(project_id, safe='')}"
 
 
-async def add(visit: Visit) -> Response:
+async def add(visit: PageRequest) -> Response:
     """Let somebody into a project. Who has no account yet gets one, and a password that is shown this once."""
     directory = await directory_of(visit)
     project_id = visit.place.get("project", visit.session.project_id)
@@ -174,11 +176,11 @@ async def _grant(directory: Directory, project_id: str, kind: str, holder: str, 
     await directory.ask("PUT", f"/projects/{project_id}/{kind}s/{holder}/roles/{role}")
 
 
-async def take_away(visit: Visit) -> Response:
+async def revoke_roles(visit: PageRequest) -> Response:
     """End roles, on whichever page they were chosen."""
     chosen = visit.form.get("grant", [])
     if not all(GRANT.fullmatch(one) for one in chosen):
         raise Refused("BadGrant", "Roles on projects and domains are taken away here.")
     directory = await directory_of(visit)
-    await end_each(chosen, lambda one: directory.ask("DELETE", f"/{one}"))
-    return login.led(login.own_page(visit.field("back")))
+    await delete_each(chosen, lambda one: directory.ask("DELETE", f"/{one}"))
+    return login.led(login.safe_redirect_target(visit.field("back")))

@@ -13,7 +13,7 @@ from dashboard import login
 from dashboard.pages.identity.client import SERVICE, directory_of, is_forbidden
 from dashboard.pages.identity.project_members import ROWS_MAX, people_url
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, checked
+from dashboard.request_context import PREFIX, PageRequest, raise_for_status
 
 NEARLY_FULL = 0.8
 GB = 1_000_000_000
@@ -120,7 +120,7 @@ def _paths(project_id: str, own_id: str) -> dict[str, tuple[str, str, str]]:
     }
 
 
-async def _limits(visit: Visit, project_id: str, service: str) -> list[Limit] | str:
+async def _limits(visit: PageRequest, project_id: str, service: str) -> list[Limit] | str:
     """Of one service, or what went wrong there: the others are shown all the same."""
     try:
         if service == "Objects":
@@ -134,9 +134,9 @@ async def _limits(visit: Visit, project_id: str, service: str) -> list[Limit] | 
             }
         else:
             path, _, name = _paths(project_id, visit.session.project_id)[service]
-            found = checked(f"The service of {service.lower()}", await visit.ask("GET", path)).body[
-                name
-            ]
+            found = raise_for_status(
+                f"The service of {service.lower()}", await visit.ask("GET", path)
+            ).body[name]
     except RingstackError as error:
         if error.code == "LogIn":
             raise
@@ -151,20 +151,20 @@ async def _limits(visit: Visit, project_id: str, service: str) -> list[Limit] | 
     ]
 
 
-async def _set(visit: Visit, project_id: str, service: str, wanted: dict[str, int]) -> None:
+async def _set(visit: PageRequest, project_id: str, service: str, wanted: dict[str, int]) -> None:
     if service == "Objects":
         headers = {"X-Account-Quota-Bytes": str(max(0, wanted["bytes"]))}
         await visit.objects("POST", headers=headers, account=f"AUTH_{project_id}")
         return
     _, path, name = _paths(project_id, visit.session.project_id)[service]
     reply = await visit.ask("PUT", path, {name: wanted})
-    checked(f"The service of {service.lower()}", reply)
+    raise_for_status(f"The service of {service.lower()}", reply)
 
 
 # -- pages ---------------------------------------------------------------------------------------
 
 
-async def limits(visit: Visit, message: str = "") -> Response:
+async def limits(visit: PageRequest, message: str = "") -> Response:
     """What a project uses of its limits, the visitor's own project unless the path names one; administrators change them here."""
     session = visit.session
     project_id = visit.place.get("project", session.project_id)
@@ -173,7 +173,7 @@ async def limits(visit: Visit, message: str = "") -> Response:
     shown: dict[str, Any] = {}
     if not is_own:
         reply = await visit.ask("GET", f"/identity/v3/projects/{quote(project_id, safe='')}")
-        project = checked(SERVICE, reply).body["project"]
+        project = raise_for_status(SERVICE, reply).body["project"]
         shown = {"projects": []}  # no choice at the foot: a page asks six times at most
     there = [service for service in RESOURCES if session.offers(PAGE_OF[service])]
     found = await asyncio.gather(*(_limits(visit, project["id"], service) for service in there))
@@ -193,7 +193,7 @@ async def limits(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def change_limits(visit: Visit) -> Response:
+async def change_limits(visit: PageRequest) -> Response:
     """Set the limits that differ from what they are; an empty field is no limit."""
     project_id = visit.place["project"]
     try:
@@ -228,7 +228,7 @@ def _count(text: str, resource: Resource) -> int:
     return count
 
 
-async def projects(visit: Visit, message: str = "") -> Response:
+async def projects(visit: PageRequest, message: str = "") -> Response:
     """All projects that the visitor may see: everybody's own, and more for who looks after them."""
     directory = await directory_of(visit)
     wanted = {"limit": str(ROWS_MAX), "marker": visit.query.get("after", "")}
@@ -252,7 +252,7 @@ async def projects(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def make_project(visit: Visit) -> Response:
+async def make_project(visit: PageRequest) -> Response:
     """A new project; next its people are chosen."""
     wanted = {"name": visit.field("name"), "description": visit.field("description")}
     wanted["domain_id"] = visit.session.domain_id

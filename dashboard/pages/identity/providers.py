@@ -13,7 +13,7 @@ from core.http.message import Response
 from dashboard import login
 from dashboard.pages.identity.client import Directory, directory_of, is_forbidden
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, end_each
+from dashboard.request_context import PREFIX, PageRequest, delete_each
 
 TOP = "/OS-FEDERATION"
 PLURAL = {"provider": "identity_providers", "mapping": "mappings"}
@@ -31,7 +31,7 @@ def path_of(kind: str, name: str) -> str:
     return f"{TOP}/{PLURAL[kind]}/{quote(name, safe='')}"
 
 
-async def providers(visit: Visit, message: str = "") -> Response:
+async def providers(visit: PageRequest, message: str = "") -> Response:
     """All of them, and all mappings; who may not see them is told who does."""
     directory = await directory_of(visit)
     try:
@@ -64,7 +64,7 @@ def rules_of(claim: str, groups: list[str], domain_id: str) -> list[dict[str, An
     ]
 
 
-async def make_provider(visit: Visit) -> Response:
+async def make_provider(visit: PageRequest) -> Response:
     """A provider with a protocol and a mapping, all three or none; what is refused is said beside the form."""
     directory, name = await directory_of(visit), visit.field("name").strip()
     groups = [one.strip() for one in visit.field("groups").split(",") if one.strip()]
@@ -83,7 +83,7 @@ async def make_provider(visit: Visit) -> Response:
             await directory.ask("PUT", path, body)
             made.append(path)
     except Refused as error:
-        await end_each(made[::-1], lambda path: directory.ask("DELETE", path))
+        await delete_each(made[::-1], lambda path: directory.ask("DELETE", path))
         if error.code == "LogIn":
             raise
         return await providers(visit, error.message)
@@ -95,7 +95,7 @@ def page_of(kind: str, name: str) -> str:
     return f"{PREFIX}/{kind}/{quote(name, safe='')}"
 
 
-async def provider(visit: Visit, message: str = "") -> Response:
+async def provider(visit: PageRequest, message: str = "") -> Response:
     """One provider: whether it counts, how it speaks, and what the cloud's own machine must know of it."""
     directory, name = await directory_of(visit), visit.place["provider"]
     own = path_of("provider", name)
@@ -114,7 +114,7 @@ async def provider(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def change_provider(visit: Visit) -> Response:
+async def change_provider(visit: PageRequest) -> Response:
     """Let its people in or keep them out, and have it speak a protocol or no more."""
     directory, name = await directory_of(visit), visit.place["provider"]
     own, action = path_of("provider", name), visit.place["action"]
@@ -132,7 +132,7 @@ async def change_provider(visit: Visit) -> Response:
     return await _changed(visit, directory, "provider", *known[action])
 
 
-async def mapping(visit: Visit, message: str = "") -> Response:
+async def mapping(visit: PageRequest, message: str = "") -> Response:
     """The rules of a mapping, to be written anew."""
     directory, name = await directory_of(visit), visit.place["mapping"]
     found = (await directory.ask("GET", path_of("mapping", name)))["mapping"]
@@ -148,7 +148,7 @@ async def mapping(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def change_mapping(visit: Visit) -> Response:
+async def change_mapping(visit: PageRequest) -> Response:
     """Other rules: they count from the next log-in on."""
     try:
         rules = msgspec.json.decode(visit.field("rules"))
@@ -159,7 +159,7 @@ async def change_mapping(visit: Visit) -> Response:
     return await _changed(visit, await directory_of(visit), "mapping", "PATCH", path, body)
 
 
-async def make_mapping(visit: Visit) -> Response:
+async def make_mapping(visit: PageRequest) -> Response:
     """A mapping that knows people by their ids, to be written on."""
     name = visit.field("name").strip()
     body = {"mapping": {"rules": rules_of("sub", [], visit.session.domain_id)[:1]}}
@@ -173,7 +173,7 @@ async def make_mapping(visit: Visit) -> Response:
 
 
 async def _changed(
-    visit: Visit, directory: Directory, kind: str, method: str, path: str, body: Any
+    visit: PageRequest, directory: Directory, kind: str, method: str, path: str, body: Any
 ) -> Response:
     """Do it and show the page again; what is refused is said there."""
     try:
@@ -185,7 +185,7 @@ async def _changed(
     return login.led(page_of(kind, visit.place[kind]))
 
 
-async def delete(visit: Visit) -> Response:
+async def delete(visit: PageRequest) -> Response:
     """Ask once, naming what is meant; then delete providers or mappings."""
     kind = visit.field("kind")
     if kind not in PLURAL:
@@ -195,5 +195,5 @@ async def delete(visit: Visit) -> Response:
         items = [(one, one) for one in chosen]
         return await show(visit, "sure.html", kind=kind, items=items, plural="providers")
     directory = await directory_of(visit)
-    await end_each(chosen, lambda one: directory.ask("DELETE", path_of(kind, one)))
+    await delete_each(chosen, lambda one: directory.ask("DELETE", path_of(kind, one)))
     return login.led(f"{PREFIX}/providers")

@@ -18,13 +18,13 @@ from dashboard.pages.identity.client import (
 )
 from dashboard.pages.identity.project_members import grants_of
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, end_each
+from dashboard.request_context import PREFIX, PageRequest, delete_each
 
 ROWS_MAX = 100
 KINDS = ("user", "group")
 
 
-async def users(visit: Visit, message: str = "") -> Response:
+async def users(visit: PageRequest, message: str = "") -> Response:
     """Users a hundred at a time, and groups; who looks after nobody is told so."""
     directory = await directory_of(visit)
     part = visit.query.get("part", "")
@@ -61,13 +61,13 @@ def _by_name(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
     return sorted(rows, key=lambda one: str(one["name"]).casefold())
 
 
-async def make_group(visit: Visit) -> Response:
+async def make_group(visit: PageRequest) -> Response:
     """A new group in the visitor's domain."""
     wanted = {"name": visit.field("name"), "domain_id": visit.session.domain_id}
     return await _or_say(visit, "POST", "/groups", {"group": wanted})
 
 
-async def _or_say(visit: Visit, method: str, path: str, body: Any) -> Response:
+async def _or_say(visit: PageRequest, method: str, path: str, body: Any) -> Response:
     try:
         made = await (await directory_of(visit)).ask(method, path, body)
     except Refused as error:
@@ -77,7 +77,7 @@ async def _or_say(visit: Visit, method: str, path: str, body: Any) -> Response:
     return login.led(f"{PREFIX}/group/{made['group']['id']}")
 
 
-async def user(visit: Visit, made: dict[str, str] | None = None) -> Response:
+async def user(visit: PageRequest, made: dict[str, str] | None = None) -> Response:
     """One person: where they may do what, their groups, and a new password if one has just been made."""
     directory = await directory_of(visit)
     user_id = quote(visit.place["user"], safe="")
@@ -101,7 +101,7 @@ async def _roles_of(directory: Directory, kind: str, holder: str) -> Any:
     return grants_of((await directory.ask("GET", f"/role_assignments?{query}"))["role_assignments"])
 
 
-async def change_user(visit: Visit) -> Response:
+async def change_user(visit: PageRequest) -> Response:
     """A new password, which is shown this once; or lock somebody out, or let them in again."""
     directory, action = await directory_of(visit), visit.place["action"]
     path = f"/users/{quote(visit.place['user'], safe='')}"
@@ -117,7 +117,7 @@ async def change_user(visit: Visit) -> Response:
     return login.led(f"{PREFIX}/user/{quote(visit.place['user'], safe='')}")
 
 
-async def group(visit: Visit, message: str = "") -> Response:
+async def group(visit: PageRequest, message: str = "") -> Response:
     """One group: who is in it, and what it opens to them."""
     directory = await directory_of(visit)
     group_id = quote(visit.place["group"], safe="")
@@ -137,13 +137,13 @@ async def group(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def change_group(visit: Visit) -> Response:
+async def change_group(visit: PageRequest) -> Response:
     """Take somebody into a group by name, or out of it."""
     directory, action = await directory_of(visit), visit.place["action"]
     top = f"/groups/{quote(visit.place['group'], safe='')}"
     if action == "remove":
         chosen = visit.form.get("user", [])
-        await end_each(
+        await delete_each(
             chosen, lambda one: directory.ask("DELETE", f"{top}/users/{quote(one, safe='')}")
         )
     elif action == "add":
@@ -158,7 +158,7 @@ async def change_group(visit: Visit) -> Response:
     return login.led(f"{PREFIX}/group/{quote(visit.place['group'], safe='')}")
 
 
-async def delete(visit: Visit) -> Response:
+async def delete(visit: PageRequest) -> Response:
     """Ask once, naming what is meant; then delete users or groups."""
     kind = visit.field("kind")
     if kind not in KINDS:
@@ -168,5 +168,7 @@ async def delete(visit: Visit) -> Response:
         found = [await directory.ask("GET", f"/{kind}s/{quote(one, safe='')}") for one in chosen]
         items = [(one[kind]["id"], one[kind]["name"]) for one in found]
         return await show(visit, "sure.html", kind=kind, items=items, plural="users")
-    await end_each(chosen, lambda one: directory.ask("DELETE", f"/{kind}s/{quote(one, safe='')}"))
+    await delete_each(
+        chosen, lambda one: directory.ask("DELETE", f"/{kind}s/{quote(one, safe='')}")
+    )
     return login.led(f"{PREFIX}/users")

@@ -12,10 +12,10 @@ from dashboard import login
 from dashboard.pages.compute.servers import first_port, server_names
 from dashboard.pages.network.networks import ask
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, end_each
+from dashboard.request_context import PREFIX, PageRequest, delete_each
 
 
-async def addresses(visit: Visit, message: str = "") -> Response:
+async def addresses(visit: PageRequest, message: str = "") -> Response:
     """All of them, and what is needed for another."""
     own = visit.session.project_id
     found, outside, servers = await asyncio.gather(
@@ -35,19 +35,19 @@ async def addresses(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def make_address(visit: Visit) -> Response:
+async def make_address(visit: PageRequest) -> Response:
     """An address of an outside network, for a server or to be kept."""
     wanted: dict[str, Any] = {"floating_network_id": visit.field("network")}
     return await _or_say(visit, "POST", "/floatingips", wanted)
 
 
-async def move(visit: Visit) -> Response:
+async def move(visit: PageRequest) -> Response:
     """Lead an address to a server, or to none."""
     name = quote(visit.place["address"], safe="")
     return await _or_say(visit, "PUT", f"/floatingips/{name}", {"port_id": None})
 
 
-async def _or_say(visit: Visit, method: str, path: str, wanted: dict[str, Any]) -> Response:
+async def _or_say(visit: PageRequest, method: str, path: str, wanted: dict[str, Any]) -> Response:
     try:
         if visit.field("server"):
             wanted["port_id"] = await first_port(visit, visit.field("server"))
@@ -59,7 +59,7 @@ async def _or_say(visit: Visit, method: str, path: str, wanted: dict[str, Any]) 
     return login.led(f"{PREFIX}/addresses")
 
 
-async def delete(visit: Visit) -> Response:
+async def delete(visit: PageRequest) -> Response:
     """Ask once, because nobody gets the same address again; then give addresses back."""
     chosen = visit.form.get("address", [])
     if chosen and visit.field("sure") != "yes":
@@ -68,5 +68,7 @@ async def delete(visit: Visit) -> Response:
             (one["floatingip"]["id"], one["floatingip"]["floating_ip_address"]) for one in found
         ]
         return await show(visit, "sure.html", kind="address", items=items, plural="addresses")
-    await end_each(chosen, lambda one: ask(visit, "DELETE", f"/floatingips/{quote(one, safe='')}"))
+    await delete_each(
+        chosen, lambda one: ask(visit, "DELETE", f"/floatingips/{quote(one, safe='')}")
+    )
     return login.led(f"{PREFIX}/addresses")

@@ -13,7 +13,7 @@ from dashboard import login
 from dashboard.charts import network_topology
 from dashboard.pages.compute.servers import server_names, usable
 from dashboard.render import shell, show
-from dashboard.request_context import PREFIX, Visit, checked, end_each
+from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
 SERVICE = "The network service"
 TOP = "/network/v2.0"
@@ -22,12 +22,12 @@ DRAWN_MAX = 300
 RANGES = ipaddress.ip_network("10.0.0.0/8")
 
 
-async def ask(visit: Visit, method: str, path: str, body: Any = None) -> Any:
+async def ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """One request to the service. Raises as `checked`."""
-    return checked(SERVICE, await visit.ask(method, TOP + path, body)).body
+    return raise_for_status(SERVICE, await visit.ask(method, TOP + path, body)).body
 
 
-def some_of(every: list[dict[str, Any]], after: str) -> tuple[list[dict[str, Any]], str]:
+def list_page(every: list[dict[str, Any]], after: str) -> tuple[list[dict[str, Any]], str]:
     """A hundred by name, after the one with this id or else from the first; and the last one's id when more follow. Pure."""
     ordered = sorted(every, key=lambda one: (one["name"], one["id"]))
     begin = next((at + 1 for at, one in enumerate(ordered) if one["id"] == after), 0)
@@ -35,7 +35,7 @@ def some_of(every: list[dict[str, Any]], after: str) -> tuple[list[dict[str, Any
     return rows, rows[-1]["id"] if begin + ROWS_MAX < len(ordered) else ""
 
 
-async def networks(visit: Visit, message: str = "") -> Response:
+async def networks(visit: PageRequest, message: str = "") -> Response:
     """The project's networks and everybody's, with their ranges; a free range is suggested for the next."""
     found, subnets, routers = await asyncio.gather(
         ask(visit, "GET", "/networks"),
@@ -46,7 +46,7 @@ async def networks(visit: Visit, message: str = "") -> Response:
     for one in subnets["subnets"]:
         ranges.setdefault(one["network_id"], []).append(one["cidr"])
     every = usable(visit, found["networks"])
-    rows, more = some_of(every, visit.query.get("after", ""))
+    rows, more = list_page(every, visit.query.get("after", ""))
     return await show(
         visit,
         "networks.html",
@@ -65,7 +65,7 @@ async def networks(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def drawing(visit: Visit) -> Response:
+async def drawing(visit: PageRequest) -> Response:
     """The project's networks, and what is on them."""
     own = visit.session.project_id
     found, routers, ports, servers = await asyncio.gather(
@@ -77,7 +77,7 @@ async def drawing(visit: Visit) -> Response:
     seen = usable(visit, found["networks"])
     named = [{"id": one, "name": name} for one, name in servers.items()]
     rows = network_topology.drawn(
-        network_topology.things(seen, routers["routers"], ports["ports"], named)
+        network_topology.topology_nodes(seen, routers["routers"], ports["ports"], named)
     )
     return await show(
         visit,
@@ -99,7 +99,7 @@ def free_range(taken: list[str]) -> str:
     return f"{ipaddress.IPv4Address(free)}/24" if free < last else ""
 
 
-async def make_network(visit: Visit) -> Response:
+async def make_network(visit: PageRequest) -> Response:
     """A network with one range, joined to a router with a way out if one is chosen; nothing stays of what could not be made whole."""
     made = ""
     try:
@@ -119,7 +119,7 @@ async def make_network(visit: Visit) -> Response:
     return login.led(f"{PREFIX}/networks")
 
 
-async def _join(visit: Visit, name: str, subnet_id: str, way: str) -> None:
+async def _join(visit: PageRequest, name: str, subnet_id: str, way: str) -> None:
     """Join a range to a router: `way` is the router's id, or `new:` and the outside network of a new one."""
     kind, _, outside = way.partition(":")
     router_id = way
@@ -135,7 +135,7 @@ async def _join(visit: Visit, name: str, subnet_id: str, way: str) -> None:
         raise
 
 
-async def delete(visit: Visit) -> Response:
+async def delete(visit: PageRequest) -> Response:
     """Ask once, naming what is meant; then take networks from their routers and delete them."""
     chosen = visit.form.get("network", [])
     if chosen and visit.field("sure") != "yes":
@@ -149,17 +149,17 @@ async def delete(visit: Visit) -> Response:
         return await show(
             visit, "sure.html", kind="network", items=items, plural="networks", before=before
         )
-    await end_each(chosen, lambda one: _end(visit, quote(one, safe="")))
+    await delete_each(chosen, lambda one: _end(visit, quote(one, safe="")))
     return login.led(f"{PREFIX}/networks")
 
 
-async def _ways_out(visit: Visit, network: str) -> list[dict[str, Any]]:
+async def _ways_out(visit: PageRequest, network: str) -> list[dict[str, Any]]:
     """The ports by which routers are on a network."""
     query = f"/ports?network_id={network}&device_owner=network:router_interface"
     return list((await ask(visit, "GET", query))["ports"])
 
 
-async def _end(visit: Visit, network: str) -> None:
+async def _end(visit: PageRequest, network: str) -> None:
     for port in await _ways_out(visit, network):
         path = f"/routers/{port['device_id']}/remove_router_interface"
         await ask(visit, "PUT", path, {"port_id": port["id"]})

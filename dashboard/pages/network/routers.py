@@ -12,12 +12,12 @@ from dashboard import login
 from dashboard.pages.compute.servers import server_names
 from dashboard.pages.network.networks import ask
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, end_each
+from dashboard.request_context import PREFIX, PageRequest, delete_each
 
 OWNERS = {"network:router_interface": "router", "network:dhcp": "its address service"}
 
 
-async def network(visit: Visit) -> Response:
+async def network(visit: PageRequest) -> Response:
     """One network: its ranges, and whose addresses are in them."""
     name = quote(visit.place["network"], safe="")
     found, subnets, ports, servers = await asyncio.gather(
@@ -37,7 +37,7 @@ async def network(visit: Visit) -> Response:
     )
 
 
-async def router(visit: Visit, message: str = "") -> Response:
+async def router(visit: PageRequest, message: str = "") -> Response:
     """One router: the way out, and the ranges that it joins."""
     name = quote(visit.place["router"], safe="")
     found, ports, subnets = await asyncio.gather(
@@ -68,7 +68,7 @@ async def router(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def act(visit: Visit) -> Response:
+async def act(visit: PageRequest) -> Response:
     """Join a range to a router, or take it from there; or delete a router that joins nothing any more."""
     action, name = visit.place["action"], quote(visit.place["router"], safe="")
 
@@ -82,7 +82,7 @@ async def act(visit: Visit) -> Response:
             body = {"subnet_id": visit.field("subnet")}
             await ask(visit, "PUT", f"/routers/{name}/add_router_interface", body)
         elif action == "leave":
-            await end_each(visit.form.get("port", []), leave)
+            await delete_each(visit.form.get("port", []), leave)
         elif action == "delete":
             await ask(visit, "DELETE", f"/routers/{name}")
             return login.led(f"{PREFIX}/networks/map")

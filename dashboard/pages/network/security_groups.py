@@ -11,12 +11,12 @@ from core.errors import NotFound, Refused
 from core.http.message import Response
 from dashboard import login
 from dashboard.pages.compute.servers import SERVICE, TOP, VERSION, server_names
-from dashboard.pages.network.networks import ask, some_of
+from dashboard.pages.network.networks import ask, list_page
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, checked, end_each, is_number
+from dashboard.request_context import PREFIX, PageRequest, delete_each, is_number, raise_for_status
 
 
-class Kind(NamedTuple):
+class RulePreset(NamedTuple):
     """Connections that people have a word for."""
 
     protocol: str | None
@@ -25,16 +25,16 @@ class Kind(NamedTuple):
 
 FIELDS = ("kind", "port", "protocol", "source", "range")
 KINDS = {
-    "SSH": Kind("tcp", 22),
-    "Web (HTTP)": Kind("tcp", 80),
-    "Web (HTTPS)": Kind("tcp", 443),
-    "Remote desktop": Kind("tcp", 3389),
-    "Ping": Kind("icmp"),
-    "Everything": Kind(None),
+    "SSH": RulePreset("tcp", 22),
+    "Web (HTTP)": RulePreset("tcp", 80),
+    "Web (HTTPS)": RulePreset("tcp", 443),
+    "Remote desktop": RulePreset("tcp", 3389),
+    "Ping": RulePreset("icmp"),
+    "Everything": RulePreset(None),
 }
 
 
-def what(rule: Mapping[str, Any]) -> str:
+def describe_rule(rule: Mapping[str, Any]) -> str:
     """What a rule lets through. Pure."""
     first, last = rule["port_range_min"], rule["port_range_max"]
     protocol = rule["protocol"]
@@ -104,12 +104,12 @@ def _protocol_and_ports(form: Mapping[str, str]) -> tuple[str | None, int | None
     return preset.protocol, preset.port, preset.port
 
 
-async def groups(visit: Visit, message: str = "") -> Response:
+async def groups(visit: PageRequest, message: str = "") -> Response:
     """The project's security groups with what they let in."""
     own = visit.session.project_id
     found = (await ask(visit, "GET", f"/security-groups?project_id={own}"))["security_groups"]
     names = {one["id"]: one["name"] for one in found}
-    some, more = some_of(found, visit.query.get("after", ""))
+    some, more = list_page(found, visit.query.get("after", ""))
     rows = [(one, _let_in(one, names)) for one in some]
     status = 400 if message else 200
     return await show(visit, "security-groups.html", status, rows=rows, more=more, message=message)
@@ -117,10 +117,10 @@ async def groups(visit: Visit, message: str = "") -> Response:
 
 def _let_in(group: Mapping[str, Any], names: Mapping[str, str]) -> list[str]:
     rules = [one for one in group["security_group_rules"] if one["direction"] == "ingress"]
-    return sorted({f"{what(one)} from {whence(one, names)}" for one in rules})
+    return sorted({f"{describe_rule(one)} from {whence(one, names)}" for one in rules})
 
 
-async def make_group(visit: Visit) -> Response:
+async def make_group(visit: PageRequest) -> Response:
     """A new one, which lets nothing in yet."""
     try:
         wanted = {"name": visit.field("name"), "description": ""}
@@ -132,7 +132,7 @@ async def make_group(visit: Visit) -> Response:
     return login.led(f"{PREFIX}/security-group/{made['security_group']['id']}")
 
 
-async def group(visit: Visit, message: str = "") -> Response:
+async def group(visit: PageRequest, message: str = "") -> Response:
     """One group: its rules, and the servers in it."""
     name = quote(visit.place["group"], safe="")
     found, ports, servers = await asyncio.gather(
@@ -143,7 +143,7 @@ async def group(visit: Visit, message: str = "") -> Response:
     shown = found["security_group"]
     inside = {one["device_id"] for one in ports["ports"] if shown["id"] in one["security_groups"]}
     names = {shown["id"]: shown["name"]}
-    rules = [(one, what(one), whence(one, names)) for one in shown["security_group_rules"]]
+    rules = [(one, describe_rule(one), whence(one, names)) for one in shown["security_group_rules"]]
     return await show(
         visit,
         "security-group.html",
@@ -159,7 +159,7 @@ async def group(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def act(visit: Visit) -> Response:
+async def act(visit: PageRequest) -> Response:
     """Add a rule or end some; put a server into the group, or take some out."""
     action, name = visit.place["action"], quote(visit.place["group"], safe="")
 
@@ -169,7 +169,7 @@ async def act(visit: Visit) -> Response:
     async def change(server: str, verb: str) -> None:
         path = f"{TOP}/servers/{quote(server, safe='')}/action"
         body = {f"{verb}SecurityGroup": {"name": visit.place["group"]}}
-        checked(SERVICE, await visit.ask("POST", path, body, headers=VERSION))
+        raise_for_status(SERVICE, await visit.ask("POST", path, body, headers=VERSION))
 
     try:
         if action == "allow":
@@ -177,11 +177,11 @@ async def act(visit: Visit) -> Response:
             rule = rule_from_form(form, visit.place["group"])
             await ask(visit, "POST", "/security-group-rules", {"security_group_rule": rule})
         elif action == "forbid":
-            await end_each(visit.form.get("rule", []), end)
+            await delete_each(visit.form.get("rule", []), end)
         elif action == "guard":
             await change(visit.field("server"), "add")
         elif action == "release":
-            await end_each(visit.form.get("server", []), lambda one: change(one, "remove"))
+            await delete_each(visit.form.get("server", []), lambda one: change(one, "remove"))
         else:
             raise NotFound("BadAction", "There is no such action.")
     except NotFound:
@@ -193,7 +193,7 @@ async def act(visit: Visit) -> Response:
     return login.led(f"{PREFIX}/security-group/{name}")
 
 
-async def delete(visit: Visit) -> Response:
+async def delete(visit: PageRequest) -> Response:
     """Ask once, naming what is meant; then delete groups."""
     chosen = visit.form.get("group", [])
     if chosen and visit.field("sure") != "yes":
@@ -202,7 +202,7 @@ async def delete(visit: Visit) -> Response:
         ]
         items = [(one["security_group"]["id"], one["security_group"]["name"]) for one in found]
         return await show(visit, "sure.html", kind="group", items=items, plural="security-groups")
-    await end_each(
+    await delete_each(
         chosen, lambda one: ask(visit, "DELETE", f"/security-groups/{quote(one, safe='')}")
     )
     return login.led(f"{PREFIX}/security-groups")

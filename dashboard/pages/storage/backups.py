@@ -10,12 +10,12 @@ from core.http.message import Response
 from dashboard import login
 from dashboard.pages.storage.volumes import ROWS_MAX, ask
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, end_each
+from dashboard.request_context import PREFIX, PageRequest, delete_each
 
 PASSING = {"creating", "restoring", "deleting"}
 
 
-async def backups(visit: Visit, message: str = "") -> Response:
+async def backups(visit: PageRequest, message: str = "") -> Response:
     """All backups, and the volumes that there could be one of."""
     wanted = {"limit": str(ROWS_MAX), "marker": visit.query.get("after", "")}
     query = urlencode({name: value for name, value in wanted.items() if value})
@@ -35,7 +35,7 @@ async def backups(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def make_backup(visit: Visit) -> Response:
+async def make_backup(visit: PageRequest) -> Response:
     """Copy a volume, or what has changed since its last backup; servers go on writing meanwhile."""
     wanted = {
         "volume_id": visit.field("volume"),
@@ -46,13 +46,13 @@ async def make_backup(visit: Visit) -> Response:
     return await _or_say(visit, "/backups", {"backup": wanted})
 
 
-async def restore(visit: Visit) -> Response:
+async def restore(visit: PageRequest) -> Response:
     """Make a new volume of a backup."""
     path = f"/backups/{quote(visit.place['backup'], safe='')}/restore"
     return await _or_say(visit, path, {"restore": {"name": visit.field("name") or None}})
 
 
-async def _or_say(visit: Visit, path: str, body: dict[str, dict[str, object]]) -> Response:
+async def _or_say(visit: PageRequest, path: str, body: dict[str, dict[str, object]]) -> Response:
     try:
         await ask(visit, "POST", path, body)
     except Refused as error:
@@ -62,7 +62,7 @@ async def _or_say(visit: Visit, path: str, body: dict[str, dict[str, object]]) -
     return login.led(f"{PREFIX}/backups")
 
 
-async def delete(visit: Visit) -> Response:
+async def delete(visit: PageRequest) -> Response:
     """Ask once, naming what is meant; then delete backups."""
     chosen = visit.form.get("backup", [])
     if chosen and visit.field("sure") != "yes":
@@ -71,5 +71,5 @@ async def delete(visit: Visit) -> Response:
             (one["backup"]["id"], one["backup"]["name"] or one["backup"]["id"]) for one in found
         ]
         return await show(visit, "sure.html", kind="backup", items=items, plural="backups")
-    await end_each(chosen, lambda one: ask(visit, "DELETE", f"/backups/{quote(one, safe='')}"))
+    await delete_each(chosen, lambda one: ask(visit, "DELETE", f"/backups/{quote(one, safe='')}"))
     return login.led(f"{PREFIX}/backups")

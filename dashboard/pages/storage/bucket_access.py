@@ -14,8 +14,8 @@ from dashboard.pages.storage import permissions
 from dashboard.pages.storage.buckets import bucket_url, count_of
 from dashboard.pages.storage.permissions import ARN, Rules, literal
 from dashboard.pages.storage.s3_client import Bucket, Element, bucket_of, element, parse
-from dashboard.render import ask_first, show
-from dashboard.request_context import Visit
+from dashboard.render import confirm, show
+from dashboard.request_context import PageRequest
 
 SWITCHES = ("BlockPublicAcls", "IgnorePublicAcls", "BlockPublicPolicy", "RestrictPublicBuckets")
 ENFORCED = "BucketOwnerEnforced"
@@ -26,7 +26,7 @@ TEMPLATES = {
 }
 
 
-async def bucket_access(visit: Visit, text: str | None = None, message: str = "") -> Response:
+async def bucket_access(visit: PageRequest, text: str | None = None, message: str = "") -> Response:
     """What is in force. `text` is a policy that was refused, for the reason of `message`."""
     bucket = await bucket_of(visit)
     policy, acl, block, ownership, container, projects = await asyncio.gather(
@@ -98,7 +98,7 @@ def _grants(acl: Element) -> list[tuple[str, str]]:
     return found
 
 
-def _drafted(visit: Visit, bucket: str, policy: str, names: dict[str, str]) -> str:
+def _drafted(visit: PageRequest, bucket: str, policy: str, names: dict[str, str]) -> str:
     """The policy with what a template adds, to be looked at before it is saved; "" when none was chosen. Raises Refused."""
     template, below = visit.query.get("template", ""), visit.query.get("below", "")
     if template not in TEMPLATES:
@@ -132,7 +132,7 @@ def _drafted(visit: Visit, bucket: str, policy: str, names: dict[str, str]) -> s
 # -- changes -------------------------------------------------------------------------------------
 
 
-async def change(visit: Visit) -> Response:
+async def change(visit: PageRequest) -> Response:
     """Open, close, block or unblock; or save the policy as it was written."""
     actions = {"open": _open, "close": _close, "block": _block, "unblock": _unblock, "own": _own}
     name, bucket = visit.place["action"], await bucket_of(visit)
@@ -145,7 +145,7 @@ async def change(visit: Visit) -> Response:
     return question or login.led(f"{bucket_url(bucket.name)}/access")
 
 
-async def _save(visit: Visit, bucket: Bucket) -> Response:
+async def _save(visit: PageRequest, bucket: Bucket) -> Response:
     """The API reads it; what it has against it is told with the line."""
     text = visit.field("policy").replace("\r\n", "\n")
     try:
@@ -172,13 +172,13 @@ def line_of(text: str, message: str) -> str:
     return f" (line {text.count(chr(10), 0, at) + 1})" if at >= 0 else ""
 
 
-async def _open(visit: Visit, bucket: Bucket) -> Response | None:
+async def _open(visit: PageRequest, bucket: Bucket) -> Response | None:
     """Everybody reads what begins with a prefix, once it is said how much that is."""
     below = visit.field("below")
     if visit.field("sure") != "yes":
         count = await count_of(visit, bucket.name, below)
         where = f"what begins with “{below}”" if below else f"all of {bucket.name}"
-        return await ask_first(
+        return await confirm(
             visit,
             f"Let everybody read {where}?",
             f"That is {count} now, and whatever is added later. Anybody on the network can read it without a log-in, "
@@ -194,14 +194,14 @@ async def _open(visit: Visit, bucket: Bucket) -> Response | None:
     return None
 
 
-async def _close(visit: Visit, bucket: Bucket) -> None:
+async def _close(visit: PageRequest, bucket: Bucket) -> None:
     """Take one statement out of the policy."""
     policy = await _policy(bucket)
     if policy:
         await _set(bucket, permissions.without_statement(policy, visit.field("statement")))
 
 
-async def _block(visit: Visit, bucket: Bucket) -> None:
+async def _block(visit: PageRequest, bucket: Bucket) -> None:
     """All switches on: for policies, and for the lists of both dialects."""
     del visit
     switches = (element(name, "true") for name in SWITCHES)
@@ -210,9 +210,9 @@ async def _block(visit: Visit, bucket: Bucket) -> None:
     )
 
 
-async def _unblock(visit: Visit, bucket: Bucket) -> Response | None:
+async def _unblock(visit: PageRequest, bucket: Bucket) -> Response | None:
     if visit.field("sure") != "yes":
-        return await ask_first(
+        return await confirm(
             visit,
             f"Allow public access to {bucket.name} again?",
             "What its policy and its access control lists open to everybody is open again at once.",
@@ -223,7 +223,7 @@ async def _unblock(visit: Visit, bucket: Bucket) -> Response | None:
     return None
 
 
-async def _own(visit: Visit, bucket: Bucket) -> None:
+async def _own(visit: PageRequest, bucket: Bucket) -> None:
     """Whether access control lists count."""
     setting = "ObjectWriter" if visit.field("lists") else ENFORCED
     rule = element("Rule", element("ObjectOwnership", setting))

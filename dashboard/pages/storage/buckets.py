@@ -21,7 +21,7 @@ from dashboard import login
 from dashboard.pages.storage.s3_client import Bucket, account_of, bucket_of
 from dashboard.pages.storage.version_listing import Page, of_object
 from dashboard.render import is_reachable, show
-from dashboard.request_context import PREFIX, Visit
+from dashboard.request_context import PREFIX, PageRequest
 
 ROWS_MAX = 100
 FOLDERS_MAX = 20  # shown above a list: a name can be nothing but slashes
@@ -57,7 +57,7 @@ BEGINNING_BYTES = 8192  # of a text that are shown
 # -- buckets -------------------------------------------------------------------------------------
 
 
-async def buckets(visit: Visit, message: str = "", name: str = "") -> Response:
+async def buckets(visit: PageRequest, message: str = "", name: str = "") -> Response:
     """All buckets with their sizes, in one request."""
     after = visit.query.get("after", "")
     query = {"format": "json", "limit": str(ROWS_MAX + 1), "marker": after}
@@ -81,7 +81,7 @@ async def buckets(visit: Visit, message: str = "", name: str = "") -> Response:
     )
 
 
-async def make_bucket(visit: Visit) -> Response:
+async def make_bucket(visit: PageRequest) -> Response:
     """A new bucket, which others find by its name, too; what is wrong with that is said beside the form."""
     name = visit.field("name").strip()
     if NAME.fullmatch(name) is None:
@@ -102,7 +102,7 @@ def bucket_url(bucket: str, prefix: str = "") -> str:
     return f"{PREFIX}/bucket/{quote(bucket, safe='')}{query}"
 
 
-async def delete_bucket(visit: Visit) -> Response:
+async def delete_bucket(visit: PageRequest) -> Response:
     """An empty bucket goes at once; a full one says what it holds."""
     bucket = visit.place["bucket"]
     try:
@@ -130,7 +130,7 @@ class Row(NamedTuple):
     changed: str = ""
 
 
-async def bucket(visit: Visit) -> Response:
+async def bucket(visit: PageRequest) -> Response:
     """A folder of a bucket, a hundred rows at a time; `begins` is what names begin with."""
     name = visit.place["bucket"]
     prefix = visit.query.get("prefix") or unquote(visit.query.get("in", ""))
@@ -172,7 +172,7 @@ def path_to(bucket: str, prefix: str) -> list[tuple[str, str]]:
     return [(bucket, bucket_url(bucket)), *reversed(steps)]
 
 
-def name_in(visit: Visit) -> str:
+def name_in(visit: PageRequest) -> str:
     """The object that a page is about. Raises NotFound."""
     names = [*visit.names("name"), visit.query.get("name", "")]
     if not names[0]:
@@ -180,7 +180,7 @@ def name_in(visit: Visit) -> str:
     return names[0]
 
 
-async def one_object(visit: Visit, link: str = "", life: str = "") -> Response:
+async def object_detail(visit: PageRequest, link: str = "", life: str = "") -> Response:
     """All that is known of an object, and what can be done with it; of a deleted one, what is left of it."""
     bucket, name = visit.place["bucket"], name_in(visit)
     account, reachable = await _account(visit), is_reachable(name)
@@ -232,7 +232,7 @@ class Preview(NamedTuple):
 
 
 async def _preview(
-    visit: Visit, account: Account, name: str, headers: dict[str, str]
+    visit: PageRequest, account: Account, name: str, headers: dict[str, str]
 ) -> Preview | None:
     """None for a type that is not shown, and for what cannot be read with a key alone. Markup is shown as its source."""
     bucket, size = visit.place["bucket"], int(headers.get("content-length", 0))
@@ -255,7 +255,7 @@ async def _preview(
     return Preview(element, found.body.decode(errors="replace"), size > BEGINNING_BYTES)
 
 
-async def _account(visit: Visit) -> Account | None:
+async def _account(visit: PageRequest) -> Account | None:
     """The visitor's key; None for who has none and may make none, and can look all the same."""
     try:
         return await account_of(visit)
@@ -265,13 +265,13 @@ async def _account(visit: Visit) -> Account | None:
         return None
 
 
-async def _versions(visit: Visit, account: Account | None, bucket: str, name: str) -> Page:
+async def _versions(visit: PageRequest, account: Account | None, bucket: str, name: str) -> Page:
     if account is None:
         return Page([])
     return await of_object(Bucket(visit, account, bucket), name, visit.query.get("before", ""))
 
 
-async def _head(visit: Visit, bucket: str, name: str) -> dict[str, str] | None:
+async def _head(visit: PageRequest, bucket: str, name: str) -> dict[str, str] | None:
     """What is told of an object; None when there is none."""
     try:
         return (await visit.objects("HEAD", bucket, name)).headers
@@ -290,7 +290,7 @@ def _facts(headers: dict[str, str]) -> dict[str, str]:
     }
 
 
-async def _kept_by(visit: Visit, bucket: Bucket, name: str) -> dict[str, str]:
+async def _kept_by(visit: PageRequest, bucket: Bucket, name: str) -> dict[str, str]:
     """What keeps the newest version from being removed; nothing of one that only its own key opens."""
     try:
         told = (await bucket.ask("HEAD", name)).headers
@@ -305,7 +305,7 @@ async def _kept_by(visit: Visit, bucket: Bucket, name: str) -> dict[str, str]:
     return found
 
 
-async def download(visit: Visit) -> Response:
+async def download(visit: PageRequest) -> Response:
     """Lead the browser to the object itself, or to one of its versions, to be saved as a file."""
     name = name_in(visit)
     file = quote(name.rstrip("/").rpartition("/")[2])
@@ -316,17 +316,17 @@ async def download(visit: Visit) -> Response:
     return login.led(_link(visit, account, visit.place["bucket"], name, DOWNLOAD_S, saved))
 
 
-async def share(visit: Visit) -> Response:
+async def share(visit: PageRequest) -> Response:
     """A link by which anybody may read the object for a while."""
     life = visit.field("life")
     if life not in LIVES_S:
         raise Refused("BadLife", "A link lasts an hour, a day or a week.")
     account, name = await account_of(visit), name_in(visit)
     link = _link(visit, account, visit.place["bucket"], name, LIVES_S[life])
-    return await one_object(visit, link, life)
+    return await object_detail(visit, link, life)
 
 
-async def delete(visit: Visit) -> Response:
+async def delete(visit: PageRequest) -> Response:
     """Ask once, naming what is meant; then delete objects, and folders with all below them: a thousand, and a page that goes on."""
     bucket, objects, folders = visit.place["bucket"], visit.names("object"), visit.names("folder")
     prefix = "".join(visit.names("prefix"))
@@ -363,7 +363,7 @@ async def delete(visit: Visit) -> Response:
     )
 
 
-async def _delete_all(visit: Visit, bucket: str, names: list[str]) -> None:
+async def _delete_all(visit: PageRequest, bucket: str, names: list[str]) -> None:
     lines = "\n".join(f"{quote(bucket)}/{quote(name)}" for name in names)
     reply = await visit.objects(
         "POST",
@@ -378,7 +378,7 @@ async def _delete_all(visit: Visit, bucket: str, names: list[str]) -> None:
         raise Refused("NotDeleted", f"{unquote(name)} was not deleted ({reason}){more}.")
 
 
-async def count_of(visit: Visit, bucket: str, prefix: str) -> str:
+async def count_of(visit: PageRequest, bucket: str, prefix: str) -> str:
     """How many objects begin with a prefix, in words; not counted further than a thousand."""
     if not prefix:
         count = int((await visit.objects("HEAD", bucket)).headers["x-container-object-count"])
@@ -393,7 +393,7 @@ async def count_of(visit: Visit, bucket: str, prefix: str) -> str:
 # -- signing -------------------------------------------------------------------------------------
 
 
-class Wanted(msgspec.Struct):
+class PresignRequest(msgspec.Struct):
     """A request that a page's script is about to make to the object store."""
 
     method: str
@@ -401,11 +401,11 @@ class Wanted(msgspec.Struct):
     query: dict[str, str] = {}
 
 
-async def sign(visit: Visit) -> Response:
-    """URLs for uploads from this page: JSON list of `Wanted` in, list of URLs out. Raises Refused."""
+async def sign(visit: PageRequest) -> Response:
+    """URLs for uploads from this page: JSON list of `PresignRequest` in, list of URLs out. Raises Refused."""
     try:
         raw = await visit.request.body.read_all(256 * 1024)
-        wanted = msgspec.json.decode(raw, type=list[Wanted])
+        wanted = msgspec.json.decode(raw, type=list[PresignRequest])
     except msgspec.MsgspecError as error:
         raise Refused("BadRequest", f"The list cannot be read: {error}") from None
     if len(wanted) > SIGNED_MAX or any(not _is_upload(one) for one in wanted):
@@ -426,13 +426,13 @@ async def sign(visit: Visit) -> Response:
     return Response(200, [("Content-Type", "application/json")], msgspec.json.encode(urls))
 
 
-def _is_upload(one: Wanted) -> bool:
+def _is_upload(one: PresignRequest) -> bool:
     """One of the `STEPS`."""
     return bool(one.name) and (one.method, " ".join(sorted(one.query))) in STEPS
 
 
 def _link(
-    visit: Visit,
+    visit: PageRequest,
     account: Account,
     bucket: str,
     name: str,

@@ -15,8 +15,8 @@ from core.http.message import Response
 from dashboard import login
 from dashboard.pages.storage.buckets import bucket_url, count_of
 from dashboard.pages.storage.s3_client import Element, bucket_of, element
-from dashboard.render import ask_first, show
-from dashboard.request_context import Visit, is_number
+from dashboard.render import confirm, show
+from dashboard.request_context import PageRequest, is_number
 
 FIELDS = ("below", "days", "old_days", "newest", "uploads")
 NUMBERS = {
@@ -36,7 +36,7 @@ class Rule(NamedTuple):
     is_on: bool
 
 
-async def lifecycle(visit: Visit, message: str = "") -> Response:
+async def lifecycle(visit: PageRequest, message: str = "") -> Response:
     """All rules, and a form for one more, which keeps what was wrong in it."""
     bucket = await bucket_of(visit)
     found, versioning = await asyncio.gather(
@@ -58,7 +58,7 @@ async def lifecycle(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def change(visit: Visit) -> Response:
+async def change(visit: PageRequest) -> Response:
     """Add a rule, or take some away."""
     bucket, action = await bucket_of(visit), visit.place["action"]
     found = await bucket.configuration("lifecycle")
@@ -84,10 +84,10 @@ async def change(visit: Visit) -> Response:
     return login.led(f"{bucket_url(bucket.name)}/lifecycle")
 
 
-async def _ask(visit: Visit, bucket: str, form: dict[str, str]) -> Response:
+async def _ask(visit: PageRequest, bucket: str, form: dict[str, str]) -> Response:
     """What a rule ends nobody has to have looked at, so it is said before how much that may be."""
     below, days = form["below"], _days(form["days"])
-    return await ask_first(
+    return await confirm(
         visit,
         f"Have {f'what begins with “{below}”' if below else f'everything in {bucket}'} deleted after {days}?",
         f"That is about {await count_of(visit, bucket, below)} now: those that are older already go within a day.",

@@ -9,8 +9,8 @@ from core.http.message import Response
 from dashboard import login
 from dashboard.pages.storage.buckets import bucket_url
 from dashboard.pages.storage.s3_client import Bucket, Element, bucket_of, element
-from dashboard.render import ask_first, show
-from dashboard.request_context import Visit
+from dashboard.render import confirm, show
+from dashboard.request_context import PageRequest
 
 METHODS = {
     "": "Not encrypted",
@@ -20,7 +20,7 @@ METHODS = {
 APPLIED = "ApplyServerSideEncryptionByDefault"
 
 
-async def protection(visit: Visit, message: str = "") -> Response:
+async def protection(visit: PageRequest, message: str = "") -> Response:
     """What is set now."""
     bucket = await bucket_of(visit)
     versioning, lock, encryption = await asyncio.gather(
@@ -48,7 +48,7 @@ async def protection(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def change(visit: Visit) -> Response:
+async def change(visit: PageRequest) -> Response:
     """Set one of both; what the API has against it is said on the page."""
     action, bucket = visit.place["action"], await bucket_of(visit)
     if action not in {"lock", "encryption"}:
@@ -62,7 +62,7 @@ async def change(visit: Visit) -> Response:
     return question or login.led(f"{bucket_url(bucket.name)}/protection")
 
 
-async def _lock(visit: Visit, bucket: Bucket) -> Response | None:
+async def _lock(visit: PageRequest, bucket: Bucket) -> Response | None:
     """A default for new versions. Locking itself is for ever, and so is what compliance has retained."""
     mode, period, unit = (visit.field(name) for name in ("mode", "period", "unit"))
     if bool(mode) != bool(period.strip()):
@@ -76,7 +76,7 @@ async def _lock(visit: Visit, bucket: Bucket) -> Response | None:
                 "are over, not even an administrator: it takes its space until then."
             )
         back = f"{bucket_url(bucket.name)}/protection"
-        return await ask_first(
+        return await confirm(
             visit, f"Lock new objects in {bucket.name}?", warning, "Lock them", back
         )
     await bucket.configure("object-lock", lock_of(mode, period, unit))
@@ -93,7 +93,7 @@ def lock_of(mode: str, period: str, unit: str) -> Element:
     return element("ObjectLockConfiguration", on, rule)
 
 
-async def _encrypt(visit: Visit, bucket: Bucket) -> None:
+async def _encrypt(visit: PageRequest, bucket: Bucket) -> None:
     method, key = visit.field("method"), visit.field("key").strip()
     if key and method != "aws:kms":
         text = "A key applies only to SSE-KMS. Choose that method, or clear the key."

@@ -15,7 +15,7 @@ from lxml import etree
 from core.api.client import Reply
 from core.auth.s3_signature import Account, path_of, signed_url
 from core.errors import NotFound, Refused, RingstackError, Unavailable
-from dashboard.request_context import Visit, checked, noted
+from dashboard.request_context import PageRequest, noted, raise_for_status
 from dashboard.session import Session
 
 HOST = "localhost"  # below which buckets are parts of the path
@@ -83,17 +83,19 @@ def _element(source: Any) -> Element:
     return Element(name, source.text or "", tuple(_element(one) for one in source))
 
 
-async def account_of(visit: Visit) -> Account:
+async def account_of(visit: PageRequest) -> Account:
     """A key of the visitor's own for this project, made when there is none. Raises Refused("NoKey") for who may not make one."""
     session = visit.session
     top = f"/identity/v3/users/{session.user_id}/credentials/OS-EC2"
-    listed = checked("The identity service", await visit.ask("GET", top)).body["credentials"]
+    listed = raise_for_status("The identity service", await visit.ask("GET", top)).body[
+        "credentials"
+    ]
     own = [one for one in listed if one["tenant_id"] == session.project_id and one["secret"]]
     if not own:
         made = await visit.ask("POST", top, {"tenant_id": session.project_id})
         if made.status == 403:
             raise Refused("NoKey", _no_key(session))
-        own = [checked("The identity service", made).body["credential"]]
+        own = [raise_for_status("The identity service", made).body["credential"]]
     return Account(own[0]["access"], own[0]["secret"], visit.site.region)
 
 
@@ -108,7 +110,7 @@ def _no_key(session: Session) -> str:
 class Bucket:
     """A bucket of the visitor's project."""
 
-    def __init__(self, visit: Visit, account: Account, name: str) -> None:
+    def __init__(self, visit: PageRequest, account: Account, name: str) -> None:
         self._visit = visit
         self._account = account
         self.name = name
@@ -169,7 +171,7 @@ class Bucket:
         await self.ask("PUT", query={name: ""}, body=wanted.render().encode())
 
 
-async def bucket_of(visit: Visit) -> Bucket:
+async def bucket_of(visit: PageRequest) -> Bucket:
     """The bucket that a page is about."""
     return Bucket(visit, await account_of(visit), visit.place["bucket"])
 

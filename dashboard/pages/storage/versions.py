@@ -12,8 +12,8 @@ from dashboard import login
 from dashboard.pages.storage.buckets import bucket_url, name_in, path_to
 from dashboard.pages.storage.s3_client import Bucket, bucket_of, element, parse
 from dashboard.pages.storage.version_listing import ROWS_MAX, listed, of_object
-from dashboard.render import ask_first, show
-from dashboard.request_context import Visit, end_each
+from dashboard.render import confirm, show
+from dashboard.request_context import PageRequest, delete_each
 
 NAMED_MAX = 10  # in a question
 LOOKED_AT = 1000  # versions, for each page of deleted objects
@@ -24,7 +24,7 @@ BYPASS = {"x-amz-bypass-governance-retention": "true"}
 # -- a bucket ------------------------------------------------------------------------------------
 
 
-async def versions(visit: Visit) -> Response:
+async def versions(visit: PageRequest) -> Response:
     """Whether old versions are kept, and which objects are deleted but still there."""
     bucket, query = await bucket_of(visit), visit.query
     prefix = query.get("begins", "")
@@ -53,7 +53,7 @@ async def versions(visit: Visit) -> Response:
     )
 
 
-async def change(visit: Visit) -> Response:
+async def change(visit: PageRequest) -> Response:
     """Keep versions from now on, keep no more, bring deleted objects back, or remove all that is left of them."""
     bucket, action = await bucket_of(visit), visit.place["action"]
     if action in {"keep", "suspend"}:
@@ -65,7 +65,7 @@ async def change(visit: Visit) -> Response:
         marks = visit.names("mark")
         if marks and visit.field("sure") != "yes":
             return await _ask_purge(visit, [one.partition(" ")[2] for one in marks])
-        await end_each(marks, lambda mark: _purge(bucket, mark))
+        await delete_each(marks, lambda mark: _purge(bucket, mark))
     else:
         raise NotFound("NoPage", "There is no such action.")
     return login.led(f"{bucket_url(bucket.name)}/versions")
@@ -78,12 +78,12 @@ async def _undelete(bucket: Bucket, marks: list[str]) -> None:
         version_id, _, name = mark.partition(" ")
         await bucket.ask("DELETE", name, query={"versionId": version_id})
 
-    await end_each(marks, remove)
+    await delete_each(marks, remove)
 
 
-async def _ask_purge(visit: Visit, names: list[str]) -> Response:
+async def _ask_purge(visit: PageRequest, names: list[str]) -> Response:
     more = f", and {len(names) - NAMED_MAX} more" if len(names) > NAMED_MAX else ""
-    return await ask_first(
+    return await confirm(
         visit,
         f"Remove all versions of {'this object' if len(names) == 1 else f'these {len(names)} objects'} for ever?",
         f"Nothing brings them back: {', '.join(names[:NAMED_MAX])}{more}.",
@@ -106,13 +106,13 @@ async def _purge(bucket: Bucket, mark: str) -> None:
         if found[0].id != mark_id:
             raise Refused("Written", f"{name} is not deleted any more.")
         older = [one.id for one in found[1:]]
-        await end_each(older or [mark_id], remove)
+        await delete_each(older or [mark_id], remove)
 
 
 # -- one version ---------------------------------------------------------------------------------
 
 
-async def version(visit: Visit) -> Response:
+async def version(visit: PageRequest) -> Response:
     """All that is known of a version, and how it is protected."""
     bucket, name, version_id = await bucket_of(visit), name_in(visit), _id_in(visit)
     about = {"versionId": version_id}
@@ -144,7 +144,7 @@ async def version(visit: Visit) -> Response:
     )
 
 
-def _id_in(visit: Visit) -> str:
+def _id_in(visit: PageRequest) -> str:
     """The version that a page is about. Raises NotFound."""
     found = visit.field("id") or visit.query.get("id", "")
     if not found:
@@ -162,7 +162,7 @@ def object_url(bucket: str, name: str) -> str:
     return f"{bucket_url(bucket)}/object?{urlencode({'name': name})}"
 
 
-async def act(visit: Visit) -> Response:
+async def act(visit: PageRequest) -> Response:
     """Restore a version, remove it for ever, or change how it is protected."""
     actions = {"restore": _restore, "remove": _remove, "retain": _retain, "hold": _hold}
     action = actions.get(visit.place["action"])
@@ -171,7 +171,7 @@ async def act(visit: Visit) -> Response:
     return await action(visit, name_in(visit), _id_in(visit))
 
 
-async def _restore(visit: Visit, name: str, version_id: str) -> Response:
+async def _restore(visit: PageRequest, name: str, version_id: str) -> Response:
     """A copy of it becomes the newest; nothing is removed, and no bytes move."""
     bucket = await bucket_of(visit)
     source = f"/{quote(bucket.name)}/{quote(name)}?versionId={quote(version_id)}"
@@ -179,10 +179,10 @@ async def _restore(visit: Visit, name: str, version_id: str) -> Response:
     return login.led(object_url(bucket.name, name))
 
 
-async def _remove(visit: Visit, name: str, version_id: str) -> Response:
+async def _remove(visit: PageRequest, name: str, version_id: str) -> Response:
     place = visit.place["bucket"]
     if visit.field("sure") != "yes":
-        return await ask_first(
+        return await confirm(
             visit,
             f"Remove this version of {name} for ever?",
             f"It is the one of {visit.field('changed') or version_id}. Nothing brings it back.",
@@ -197,13 +197,13 @@ async def _remove(visit: Visit, name: str, version_id: str) -> Response:
     return login.led(bucket_url(place, name[: name.rfind("/") + 1]))
 
 
-async def _retain(visit: Visit, name: str, version_id: str) -> Response:
+async def _retain(visit: PageRequest, name: str, version_id: str) -> Response:
     """Until the end of a day; without one, the protection ends now, where that is allowed."""
     place, mode, day = visit.place["bucket"], visit.field("mode"), visit.field("until")
     wanted = element("Retention")
     if day:
         if mode == "COMPLIANCE" and visit.field("sure") != "yes":
-            return await ask_first(
+            return await confirm(
                 visit,
                 f"Retain this version of {name} until {day}?",
                 "Nobody can undo this, not even an administrator: until then the version stays, and takes its space.",
@@ -218,7 +218,7 @@ async def _retain(visit: Visit, name: str, version_id: str) -> Response:
     return login.led(version_url(place, name, version_id))
 
 
-async def _hold(visit: Visit, name: str, version_id: str) -> Response:
+async def _hold(visit: PageRequest, name: str, version_id: str) -> Response:
     wanted = element("LegalHold", element("Status", "ON" if visit.field("on") else "OFF"))
     query = {"legal-hold": "", "versionId": version_id}
     await (await bucket_of(visit)).ask("PUT", name, query=query, body=wanted.render().encode())

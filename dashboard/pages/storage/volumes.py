@@ -14,7 +14,7 @@ from dashboard.pages.compute.servers import TOP as COMPUTE
 from dashboard.pages.compute.servers import VERSION as COMPUTE_VERSION
 from dashboard.pages.compute.servers import detaching, leaving_of, server_names
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, checked, end_each, is_number
+from dashboard.request_context import PREFIX, PageRequest, delete_each, is_number, raise_for_status
 
 SERVICE = "The block storage service"
 VERSION = {"OpenStack-API-Version": "volume 3.60"}
@@ -32,13 +32,13 @@ PASSING = {
 }
 
 
-async def ask(visit: Visit, method: str, path: str, body: Any = None) -> Any:
+async def ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
     """One request to the service. Raises as `checked`."""
     target = f"/volume/v3/{visit.session.project_id}{path}"
-    return checked(SERVICE, await visit.ask(method, target, body, headers=VERSION)).body
+    return raise_for_status(SERVICE, await visit.ask(method, target, body, headers=VERSION)).body
 
 
-async def volumes(visit: Visit, message: str = "") -> Response:
+async def volumes(visit: PageRequest, message: str = "") -> Response:
     """All volumes with the servers that have them, and snapshots."""
     after = visit.query.get("after", "")
     marker = f"&marker={quote(after, safe='')}" if after else ""
@@ -62,7 +62,7 @@ async def volumes(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def make_volume(visit: Visit) -> Response:
+async def make_volume(visit: PageRequest) -> Response:
     """A new volume: empty, or what a snapshot holds, under its name and of its size."""
     size, snapshot = visit.field("size"), visit.field("snapshot")
     wanted: dict[str, Any] = {"name": visit.field("name")}
@@ -105,7 +105,7 @@ def past_of(volume: dict[str, Any], types: list[dict[str, Any]], now_us: int) ->
     return Past(begin.isoformat(), span_s) if span_s > 0 else None
 
 
-async def volume(visit: Visit, message: str = "") -> Response:
+async def volume(visit: PageRequest, message: str = "") -> Response:
     """One volume: who has it, its snapshots, and a way back to what it was."""
     name = quote(visit.place["volume"], safe="")
     found, snapshots, types, servers = await asyncio.gather(
@@ -142,7 +142,7 @@ async def volume(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def act(visit: Visit) -> Response:
+async def act(visit: PageRequest) -> Response:
     """Do something with a volume; what is refused is said on its page."""
     try:
         return login.led(await _done(visit))
@@ -152,13 +152,13 @@ async def act(visit: Visit) -> Response:
         return await volume(visit, error.message)
 
 
-async def _done(visit: Visit) -> str:
+async def _done(visit: PageRequest) -> str:
     """Do what is asked, and tell which page shows it. Raises Refused."""
     action, name = visit.place["action"], quote(visit.place["volume"], safe="")
     own = f"{PREFIX}/volume/{name}"
     if action in {"attach", "detach"}:
         await _plug(visit, name, is_wanted=action == "attach")
-        back = login.own_page(visit.field("back") or own)
+        back = login.safe_redirect_target(visit.field("back") or own)
         return back if action == "attach" else f"{back}?{detaching(visit, visit.place['volume'])}"
     if action == "then":
         await ask(visit, "POST", "/volumes", {"volume": _as_it_was(visit)})
@@ -179,7 +179,7 @@ async def _done(visit: Visit) -> str:
     return own
 
 
-async def _plug(visit: Visit, name: str, *, is_wanted: bool) -> None:
+async def _plug(visit: PageRequest, name: str, *, is_wanted: bool) -> None:
     """Give a server a volume, or take it away."""
     top = f"{COMPUTE}/servers/{quote(visit.field('server'), safe='')}/os-volume_attachments"
     method, path, body = "DELETE", f"{top}/{name}", None
@@ -187,10 +187,10 @@ async def _plug(visit: Visit, name: str, *, is_wanted: bool) -> None:
         method, path = "POST", top
         body = {"volumeAttachment": {"volumeId": visit.place["volume"]}}
     reply = await visit.ask(method, path, body, headers=COMPUTE_VERSION)
-    checked("The compute service", reply)
+    raise_for_status("The compute service", reply)
 
 
-def _as_it_was(visit: Visit) -> dict[str, Any]:
+def _as_it_was(visit: PageRequest) -> dict[str, Any]:
     """A volume that begins as this one was at the moment that was chosen. Raises Refused."""
     try:
         begin = dt.datetime.fromisoformat(visit.field("begin"))
@@ -204,7 +204,7 @@ def _as_it_was(visit: Visit) -> dict[str, Any]:
     }
 
 
-async def delete(visit: Visit) -> Response:
+async def delete(visit: PageRequest) -> Response:
     """Ask once, naming what is meant; then delete volumes or snapshots."""
     kind = visit.field("kind")
     if kind not in {"volume", "snapshot"}:
@@ -214,5 +214,5 @@ async def delete(visit: Visit) -> Response:
         found = [await ask(visit, "GET", f"/{kind}s/{quote(one, safe='')}") for one in chosen]
         items = [(one[kind]["id"], one[kind]["name"] or one[kind]["id"]) for one in found]
         return await show(visit, "sure.html", kind=kind, items=items, plural="volumes")
-    await end_each(chosen, lambda one: ask(visit, "DELETE", f"/{kind}s/{quote(one, safe='')}"))
+    await delete_each(chosen, lambda one: ask(visit, "DELETE", f"/{kind}s/{quote(one, safe='')}"))
     return login.led(f"{PREFIX}/volumes")

@@ -12,12 +12,12 @@ from dashboard import login
 from dashboard.pages.storage.buckets import bucket_url
 from dashboard.pages.storage.s3_client import Bucket, Element, bucket_of, element, parse
 from dashboard.render import show
-from dashboard.request_context import Visit
+from dashboard.request_context import PageRequest
 
 CHANGES = ("PUT", "POST", "DELETE")
 
 
-async def website(visit: Visit, message: str = "", about: str = "") -> Response:
+async def website(visit: PageRequest, message: str = "", about: str = "") -> Response:
     """What is set now; `message` says what the API has against a form, `about` which."""
     bucket = await bucket_of(visit)
     site, cors = await asyncio.gather(bucket.configuration("website"), bucket.configuration("cors"))
@@ -52,7 +52,7 @@ async def website(visit: Visit, message: str = "", about: str = "") -> Response:
     )
 
 
-async def _is_open(visit: Visit, bucket: Bucket) -> bool:
+async def _is_open(visit: PageRequest, bucket: Bucket) -> bool:
     """Whether the policy or the container's list opens anything to everybody."""
     container = await visit.objects("HEAD", bucket.name)
     if ".r:" in container.headers.get("x-container-read", ""):
@@ -64,7 +64,7 @@ async def _is_open(visit: Visit, bucket: Bucket) -> bool:
     return status.at("IsPublic").lower() == "true"
 
 
-def address_of(visit: Visit, bucket: str) -> str:
+def address_of(visit: PageRequest, bucket: str) -> str:
     """Where the website is: below the public address of the object store, or on this machine."""
     place = urlsplit(visit.site.object_url or f"http://localhost:{visit.site.object_port}")
     port = f":{place.port}" if place.port else ""
@@ -91,7 +91,7 @@ def _told(rule: Element) -> tuple[str, str]:
     )
 
 
-async def change(visit: Visit) -> Response:
+async def change(visit: PageRequest) -> Response:
     """Serve the bucket as a website or no longer, let pages of a site use it or no longer."""
     actions = {"serve": _serve, "end": _end, "allow": _allow, "forbid": _forbid}
     name = visit.place["action"]
@@ -106,7 +106,7 @@ async def change(visit: Visit) -> Response:
     return login.led(f"{bucket_url(visit.place['bucket'])}/website")
 
 
-async def _serve(visit: Visit) -> None:
+async def _serve(visit: PageRequest) -> None:
     """Its index and its page for errors; routing rules stay, a redirection of everything ends."""
     bucket = await bucket_of(visit)
     await bucket.claim()
@@ -118,11 +118,11 @@ async def _serve(visit: Visit) -> None:
     await bucket.configure("website", element("WebsiteConfiguration", *parts))
 
 
-async def _end(visit: Visit) -> None:
+async def _end(visit: PageRequest) -> None:
     await (await bucket_of(visit)).configure("website", None)
 
 
-async def _allow(visit: Visit) -> None:
+async def _allow(visit: PageRequest) -> None:
     """One more rule, for pages of one origin."""
     bucket = await bucket_of(visit)
     cors = await bucket.configuration("cors")
@@ -138,7 +138,7 @@ async def _allow(visit: Visit) -> None:
     await bucket.configure("cors", element("CORSConfiguration", *held, rule))
 
 
-async def _forbid(visit: Visit) -> None:
+async def _forbid(visit: PageRequest) -> None:
     """Take away the rules of these origins, with the methods that were shown."""
     bucket = await bucket_of(visit)
     cors, ended = await bucket.configuration("cors"), set(visit.names("rule"))

@@ -14,7 +14,7 @@ from core.http.message import Response
 from dashboard import login
 from dashboard.pages.compute import servers
 from dashboard.render import show
-from dashboard.request_context import PREFIX, Visit, checked, end_each
+from dashboard.request_context import PREFIX, PageRequest, delete_each, raise_for_status
 
 SERVICE = "The alarming service"
 TOP = "/alarming/v2"
@@ -28,15 +28,15 @@ SIGNS = {"ok": "ink", "alarm": "bad", "insufficient data": "off"}
 WORDS = {"ok": "Fine", "alarm": "Alarm", "insufficient data": "Not known"}
 
 
-async def _ask(visit: Visit, method: str, path: str, body: Any = None) -> Any:
-    return checked(SERVICE, await visit.ask(method, TOP + path, body)).body
+async def _ask(visit: PageRequest, method: str, path: str, body: Any = None) -> Any:
+    return raise_for_status(SERVICE, await visit.ask(method, TOP + path, body)).body
 
 
 def _path(name: str) -> str:
     return f"/alarms/{quote(name, safe='')}"
 
 
-def wanted(given: dict[str, str]) -> dict[str, Any]:
+def alarm_from_form(given: dict[str, str]) -> dict[str, Any]:
     """The alarm that a form asks for. Raises Refused for what is no number."""
     try:
         threshold, minutes = float(given["threshold"]), int(given["minutes"])
@@ -58,7 +58,7 @@ def wanted(given: dict[str, str]) -> dict[str, Any]:
     return body | ({"alarm_actions": [given["url"]]} if given["url"] else {})
 
 
-async def alarms(visit: Visit, message: str = "") -> Response:
+async def alarms(visit: PageRequest, message: str = "") -> Response:
     """All alarms of the project, and a form for another."""
     after = visit.query.get("after", "")
     query = urlencode({"limit": ROWS_MAX, **({"marker": after} if after else {})})
@@ -82,10 +82,12 @@ async def alarms(visit: Visit, message: str = "") -> Response:
     )
 
 
-async def make_alarm(visit: Visit) -> Response:
+async def make_alarm(visit: PageRequest) -> Response:
     """Watch a server."""
     try:
-        await _ask(visit, "POST", "/alarms", wanted({name: visit.field(name) for name in FIELDS}))
+        await _ask(
+            visit, "POST", "/alarms", alarm_from_form({name: visit.field(name) for name in FIELDS})
+        )
     except Refused as error:
         if error.code == "LogIn":
             raise
@@ -107,7 +109,7 @@ def _happened(row: dict[str, Any]) -> str:
     return "changed"
 
 
-async def alarm(visit: Visit) -> Response:
+async def alarm(visit: PageRequest) -> Response:
     """One alarm: what it is about, how it is, and how it was."""
     path = _path(visit.place["alarm"])
     one, history = await asyncio.gather(
@@ -126,12 +128,12 @@ async def alarm(visit: Visit) -> Response:
     )
 
 
-async def delete(visit: Visit) -> Response:
+async def delete(visit: PageRequest) -> Response:
     """Ask once, naming what is meant; then watch no more."""
     chosen = visit.form.get("alarm", [])
     if chosen and visit.field("sure") != "yes":
         found = [await _ask(visit, "GET", _path(one)) for one in chosen]
         items = [(one["alarm_id"], one["name"]) for one in found]
         return await show(visit, "sure.html", kind="alarm", items=items, plural="alarms")
-    await end_each(chosen, lambda one: _ask(visit, "DELETE", _path(one)))
+    await delete_each(chosen, lambda one: _ask(visit, "DELETE", _path(one)))
     return login.led(f"{PREFIX}/alarms")

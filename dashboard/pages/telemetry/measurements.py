@@ -18,7 +18,7 @@ from dashboard.pages.compute.servers import TOP, VERSION, server_url
 from dashboard.pages.storage import volumes
 from dashboard.pages.storage.s3_client import bucket_of
 from dashboard.render import show, size
-from dashboard.request_context import Visit, checked
+from dashboard.request_context import PageRequest, raise_for_status
 
 SERVICE = "The telemetry service"
 STEPS = 240  # of a drawing, at most
@@ -43,7 +43,7 @@ SPANS: Mapping[str, Span] = {
 }
 
 
-class Kind(NamedTuple):
+class ChartSpec(NamedTuple):
     """A drawing: its lines by the meters that they are of, how values are said, and where the scale ends if that is known."""
 
     title: str
@@ -68,31 +68,31 @@ def _often(value: float) -> str:
     return f"{value:,.0f}" if value >= 100 else f"{value:.3g}"
 
 
-DISKS = Kind(
+DISKS = ChartSpec(
     "Disks", {"read": "disk.device.read.bytes", "written": "disk.device.write.bytes"}, _speed
 )
 KINDS = (
-    Kind("Processor", {"busy": "cpu_util"}, _percent, 100),
-    Kind("Memory", {"in use": "memory.usage"}, _megabytes),
+    ChartSpec("Processor", {"busy": "cpu_util"}, _percent, 100),
+    ChartSpec("Memory", {"in use": "memory.usage"}, _megabytes),
     DISKS,
-    Kind("Network", {"in": "network.incoming.bytes", "out": "network.outgoing.bytes"}, _speed),
+    ChartSpec("Network", {"in": "network.incoming.bytes", "out": "network.outgoing.bytes"}, _speed),
 )
 OF_VOLUMES = (
     DISKS._replace(title="Reading and writing"),
-    Kind("Size", {"in all": "volume.size"}, "{:.0f} GB".format),
+    ChartSpec("Size", {"in all": "volume.size"}, "{:.0f} GB".format),
 )
 BUCKET = "storage.containers."
-TRAFFIC = Kind(
+TRAFFIC = ChartSpec(
     "Traffic",
     {"out": f"{BUCKET}objects.outgoing.bytes", "in": f"{BUCKET}objects.incoming.bytes"},
     _speed,
 )
-REQUESTS = Kind("Requests a minute", {"answered": f"{BUCKET}api.request"}, _often)
+REQUESTS = ChartSpec("Requests a minute", {"answered": f"{BUCKET}api.request"}, _often)
 OF_BUCKETS = (
     TRAFFIC,
     REQUESTS,
-    Kind("Size", {"in all": f"{BUCKET}objects.size"}, lambda value: size(round(value))),
-    Kind("Objects", {"in all": f"{BUCKET}objects"}, "{:,.0f}".format),
+    ChartSpec("Size", {"in all": f"{BUCKET}objects.size"}, lambda value: size(round(value))),
+    ChartSpec("Objects", {"in all": f"{BUCKET}objects"}, "{:,.0f}".format),
 )
 
 
@@ -153,13 +153,15 @@ class Time(NamedTuple):
     step_s: int
 
 
-def _time(visit: Visit) -> Time:
+def _time(visit: PageRequest) -> Time:
     span = SPANS.get(visit.query.get("span", "hour"), SPANS["hour"])
     end_s = visit.site.env.wall_us() // 1_000_000
     return Time(span, end_s - span.seconds, end_s, max(MEASURED_S, span.seconds // STEPS))
 
 
-def drawn(kinds: Sequence[Kind], found: Mapping[str, list[Point]], time: Time) -> dict[str, Any]:
+def drawn(
+    kinds: Sequence[ChartSpec], found: Mapping[str, list[Point]], time: Time
+) -> dict[str, Any]:
     """What a page needs to draw what was measured, by meter."""
     made = (
         time_series.chart_of(
@@ -174,7 +176,7 @@ def drawn(kinds: Sequence[Kind], found: Mapping[str, list[Point]], time: Time) -
     return {"charts": [one for one in made if one is not None], "spans": SPANS, "chosen": time.span}
 
 
-async def server(visit: Visit) -> Response:
+async def server(visit: PageRequest) -> Response:
     """One server's last hour, day, week or month."""
     server_id, time = quote(visit.place["server"], safe=""), _time(visit)
     name = "".join(one for one in server_id if one.isalnum() or one == "-")  # as ids are
@@ -182,14 +184,14 @@ async def server(visit: Visit) -> Response:
         visit.ask("GET", f"{TOP}/servers/{server_id}", headers=VERSION),
         _lines(visit, expression(name, time.step_s), time),
     )
-    one = checked(COMPUTE, known).body["server"]
+    one = raise_for_status(COMPUTE, known).body["server"]
     place = server_url(one["id"])
     return await show(
         visit, "measurements.html", server=one, place=place, **drawn(KINDS, lines, time)
     )
 
 
-async def volume(visit: Visit) -> Response:
+async def volume(visit: PageRequest) -> Response:
     """The same of a volume."""
     name, time = quote(visit.place["volume"], safe=""), _time(visit)
     one = (await volumes.ask(visit, "GET", f"/volumes/{name}"))["volume"]
@@ -199,7 +201,7 @@ async def volume(visit: Visit) -> Response:
     )
 
 
-async def bucket(visit: Visit) -> Response:
+async def bucket(visit: PageRequest) -> Response:
     """The same of a bucket. Where its size is known and nothing is told of traffic, there was none."""
     name, time = visit.place["bucket"], _time(visit)
     selector = _selector(f"{visit.session.project_id}_{name}")
@@ -215,11 +217,11 @@ async def bucket(visit: Visit) -> Response:
     return await show(visit, "bucket-measurements.html", bucket=name, selector=selector, **charts)
 
 
-async def _lines(visit: Visit, query: str, time: Time) -> dict[str, list[Point]]:
+async def _lines(visit: PageRequest, query: str, time: Time) -> dict[str, list[Point]]:
     """Points by meter."""
     asked = {"query": query, "start": time.start_s, "end": time.end_s, "step": time.step_s}
     reply = await visit.ask("GET", f"/prometheus/api/v1/query_range?{urlencode(asked)}")
-    data: Any = checked(SERVICE, reply).body["data"]
+    data: Any = raise_for_status(SERVICE, reply).body["data"]
     return {
         one["metric"].get("counter", ""): [
             (instant, float(value))

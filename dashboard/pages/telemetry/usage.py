@@ -13,7 +13,7 @@ from core.errors import Refused
 from core.http.message import Response
 from dashboard.pages.telemetry.measurements import SERVICE
 from dashboard.render import show
-from dashboard.request_context import Visit, checked
+from dashboard.request_context import PageRequest, raise_for_status
 
 PAGES_MAX = 5  # of a thousand things each
 YEARS = range(1971, 2150)  # of which the Metric API knows all days
@@ -63,7 +63,7 @@ def month_of(text: str, now: dt.datetime) -> dt.datetime:
     return found
 
 
-async def usage(visit: Visit) -> Response:
+async def usage(visit: PageRequest) -> Response:
     """One month of the project."""
     now = dt.datetime.fromtimestamp(visit.site.env.wall_us() / 1_000_000, dt.UTC)
     start = month_of(visit.query.get("month", ""), now)
@@ -77,7 +77,7 @@ async def usage(visit: Visit) -> Response:
     page: Any = {"next": ""}
     for _ in range(PAGES_MAX):
         path = f"/metric/v1/usage?{urlencode(asked | {'marker': page['next']})}"
-        page = checked(SERVICE, await visit.ask("GET", path)).body
+        page = raise_for_status(SERVICE, await visit.ask("GET", path)).body
         items += page["usage"]
         if page["next"] is None:
             break

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Any
 
 from core.api.body import decoded
-from core.api.call import Answer, Call
+from core.api.call import ApiRequest, ApiResponse
 from core.api.fault import Fault, bad_request
 from core.api.route import Route
-from core.api.schema import plain_object
+from core.api.schema import any_object
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.rows import Row
@@ -22,8 +22,8 @@ from meterd.alarms.query import (
     CHANGE_FIELDS,
     COMPARISONS,
     OTHER_NAMES,
-    Asked,
     Condition,
+    QueryFilter,
     asked,
     sorts,
 )
@@ -52,12 +52,12 @@ class Alarms:
         return [
             Route("GET", TOP, "telemetry:get_alarms", self.index),
             Route(
-                *("POST", TOP, "telemetry:create_alarm", self.create, 201, plain_object),
+                *("POST", TOP, "telemetry:create_alarm", self.create, 201, any_object),
                 body_bytes_max=ALARM_BYTES_MAX,
             ),
             Route("GET", ONE, "telemetry:get_alarm", self.show),
             Route(
-                *("PUT", ONE, "telemetry:change_alarm", self.replace, 200, plain_object),
+                *("PUT", ONE, "telemetry:change_alarm", self.replace, 200, any_object),
                 body_bytes_max=ALARM_BYTES_MAX,
             ),
             Route("DELETE", ONE, "telemetry:delete_alarm", self.delete, 204),
@@ -66,7 +66,7 @@ class Alarms:
             Route("GET", f"{ONE}/history", "telemetry:alarm_history", self.history),
         ]
 
-    async def _one(self, db: Connection, call: Call) -> Row:
+    async def _one(self, db: Connection, call: ApiRequest) -> Row:
         """The alarm that a path names. Raises Fault 404 for those of other projects, too."""
         name, own = call.variables["alarm_id"], limited(call)
         row = await rows.by_id(db, alarms.TABLE, name)
@@ -76,7 +76,7 @@ class Alarms:
         call.allow(of={"project_id": row["project_id"], "user_id": row["user_id"]})
         return row
 
-    async def index(self, call: Call) -> list[Row]:
+    async def index(self, call: ApiRequest) -> list[Row]:
         """Those of the project that fit; of all projects for administrators who ask for them."""
         own = call.identity.project_id
         call.allow(of={"project_id": own})
@@ -88,7 +88,9 @@ class Alarms:
             found = await page(db, alarms.TABLE, conditions, order, ALARM_FIELDS, **_paging(call))
         return [told(call, row["project_id"], alarms.shown(row)) for row in found]
 
-    def _conditions(self, call: Call, given: list[Asked]) -> tuple[list[Condition], str | None]:
+    def _conditions(
+        self, call: ApiRequest, given: list[QueryFilter]
+    ) -> tuple[list[Condition], str | None]:
         """What the rows are to have, and of which project they are to be."""
         own = call.identity.project_id
         conditions, project_id, is_all = list[Condition](), own, False
@@ -112,7 +114,7 @@ class Alarms:
             raise not_authorized("project", project_id)
         return conditions, project_id
 
-    async def _defined(self, call: Call) -> Row:
+    async def _defined(self, call: ApiRequest) -> Row:
         """What a body says, with addresses that can be told. Raises Fault."""
         check_rights(call)
         given, webhooks = alarm(call.body), file_in(self._service.choices).now().webhooks
@@ -122,7 +124,7 @@ class Alarms:
                 action.check(url, webhooks.allow, webhooks.ports, is_admin=is_admin)
         return given
 
-    async def create(self, call: Call) -> Answer:
+    async def create(self, call: ApiRequest) -> ApiResponse:
         """Keep one."""
         own = asker(call)
         call.allow(of={"project_id": own.project_id})
@@ -138,16 +140,16 @@ class Alarms:
         async with self._database.write() as db:
             row = await alarms.create(db, self._service, given, own)
         where = (("Location", call.url("v2", "alarms", row["id"])),)
-        return Answer(alarms.shown(row), headers=where)
+        return ApiResponse(alarms.shown(row), headers=where)
 
-    async def show(self, call: Call) -> Row:
+    async def show(self, call: ApiRequest) -> Row:
         """One."""
         async with self._database.read() as db:
             row = await self._one(db, call)
         shown: Row = told(call, row["project_id"], alarms.shown(row))
         return shown
 
-    async def replace(self, call: Call) -> Row:
+    async def replace(self, call: ApiRequest) -> Row:
         """Another definition. It is his who gives it, unless he administers all."""
         async with self._database.read() as db:
             row = await self._one(db, call)
@@ -161,21 +163,21 @@ class Alarms:
         async with self._database.write() as db:
             row = await self._one(db, call)
             if given["project_id"] != row["project_id"]:
-                await alarms.check_room(db, given)
+                await alarms.check_quota(db, given)
             return alarms.shown(await alarms.replace(db, self._service, row, given, own))
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """Forget it, its history, and what was still to be said of it."""
         async with self._database.write() as db:
             row = await self._one(db, call)
             await alarms.remove(db, row["id"])
 
-    async def state(self, call: Call) -> str:
+    async def state(self, call: ApiRequest) -> str:
         """In which state it is."""
         async with self._database.read() as db:
             return str((await self._one(db, call))["state"])
 
-    async def set_state(self, call: Call) -> str:
+    async def set_state(self, call: ApiRequest) -> str:
         """Say in which state it is: one word as JSON."""
         try:
             state = decoded(call.raw)
@@ -188,7 +190,7 @@ class Alarms:
             await alarms.set_state(db, self._service, row, state, asker(call))
         return state
 
-    async def history(self, call: Call) -> list[Row]:
+    async def history(self, call: ApiRequest) -> list[Row]:
         """What has happened to it, the newest first."""
         order = sorts(call.query, CHANGE_FIELDS)
         async with self._database.read() as db:
@@ -203,14 +205,14 @@ class Alarms:
         return shown
 
 
-def _paging(call: Call) -> dict[str, Any]:
+def _paging(call: ApiRequest) -> dict[str, Any]:
     limit = call.query.limit()
     if limit == 0:
         raise invalid("limit", limit, "it should be a positive integer.")
     return {"limit": limit, "marker": call.query.marker()}
 
 
-def _changes(given: list[Asked]) -> list[Condition]:
+def _changes(given: list[QueryFilter]) -> list[Condition]:
     """What the changes are to have: times in ranges, all else exactly."""
     found = list[Condition]()
     for name, op, value in given:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.route import OWN, PUBLIC, Route
 from meterd.alarms.fault import not_built
 
@@ -31,7 +31,7 @@ class Discovery:
             Route("GET", "/v2/metrics", OWN, self.metrics),
         ]
 
-    async def versions(self, call: Call) -> dict[str, Any]:
+    async def versions(self, call: ApiRequest) -> dict[str, Any]:
         """One."""
         links = [
             {"href": call.url("v2"), "rel": "self"},
@@ -43,12 +43,12 @@ class Discovery:
         version = {"id": "v2", "links": links, "media-types": types, "status": "stable"}
         return {"versions": {"values": [version | {"updated": "2013-02-13T00:00:00Z"}]}}
 
-    async def capabilities(self, call: Call) -> dict[str, Any]:
+    async def capabilities(self, call: ApiRequest) -> dict[str, Any]:
         """What queries may say."""
         del call
         return CAPABILITIES
 
-    async def metrics(self, call: Call) -> None:
+    async def metrics(self, call: ApiRequest) -> None:
         """Aodh's own has it only when its operator wants it."""
         del call
         raise not_built("Counts of evaluations are not built.")

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from core.api.call import Call
+from core.api.call import ApiRequest
 from core.api.fault import bad_request
 from core.api.route import Route
-from core.api.schema import INTEGER_MAX, plain_object
+from core.api.schema import INTEGER_MAX, any_object
 from core.sql import rows
 from core.sql.rows import Row
 from meterd.alarms import alarms
-from meterd.alarms.attribute import Attribute, choice, integer, several, taken, text
+from meterd.alarms.attribute import Attribute, choice, integer, parse_attributes, several, text
 from meterd.service import Service
 
 TOP = "/v2/quotas"
@@ -19,7 +19,7 @@ LIMIT = {
 }
 GIVEN = {
     "project_id": Attribute(text(64, 1)),
-    "quotas": Attribute(several(lambda name, value: taken(LIMIT, value, name), 10), []),
+    "quotas": Attribute(several(lambda name, value: parse_attributes(LIMIT, value, name), 10), []),
 }
 
 
@@ -34,21 +34,21 @@ class Quotas:
         one = TOP + "/{project_id}"
         return [
             Route("GET", TOP, "telemetry:get_quotas", self.show),
-            Route("POST", TOP, "telemetry:update_quotas", self.replace, 201, plain_object),
+            Route("POST", TOP, "telemetry:update_quotas", self.replace, 201, any_object),
             Route("DELETE", one, "telemetry:delete_quotas", self.delete, 204),
         ]
 
-    async def show(self, call: Call) -> Row:
+    async def show(self, call: ApiRequest) -> Row:
         """Of the caller's project, or of the one that he names."""
         project_id = call.query.get("project_id") or call.identity.project_id
         call.allow(of={"project_id": project_id})
         async with self._database.read() as db:
             return _shown(project_id, await alarms.alarms_max(db, project_id))
 
-    async def replace(self, call: Call) -> Row:
+    async def replace(self, call: ApiRequest) -> Row:
         """Give a project one of its own."""
         call.allow()
-        given = taken(GIVEN, call.body)
+        given = parse_attributes(GIVEN, call.body)
         if len(given["quotas"]) != 1:
             raise bad_request("quotas should have one item, that of alarms")
         project_id, most = given["project_id"], given["quotas"][0]["limit"]
@@ -58,7 +58,7 @@ class Quotas:
             await rows.insert(db, alarms.QUOTAS, {"project_id": project_id, "alarms_max": most})
         return _shown(project_id, most)
 
-    async def delete(self, call: Call) -> None:
+    async def delete(self, call: ApiRequest) -> None:
         """What all others have is enough for it."""
         call.allow()
         own = alarms.QUOTAS.c.project_id == call.variables["project_id"]

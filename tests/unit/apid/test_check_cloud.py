@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 import sqlalchemy as sa
 
-from apid.check.checker import Checker, Mended, Wanted
+from apid.check.checker import Checker, RepairRequest, RepairResult
 from apid.check.repair import Services
 from blockd.db import attachments, volumes
 from computed.contract import RUNNING
@@ -19,17 +19,17 @@ from core.http.server import Request, Response
 from core.rpc.service_server import CALLER
 from core.sql import rows
 from core.sql.database import Connection
-from tests.support.compute_harness import IMAGE, ComputeSite
+from tests.support.compute_harness import IMAGE, ComputeHarness
 from volume.contract import BLOCK_STORAGE, IMAGES
 
 GIB = 1 << 30
 
 
-def checker_of(site: ComputeSite) -> Checker:
+def checker_of(site: ComputeHarness) -> Checker:
     return Checker(Services(site.service, site.volumes.service, site.images.library))
 
 
-def codes(site: ComputeSite) -> list[str]:
+def codes(site: ComputeHarness) -> list[str]:
     """What one look finds; hosts have just reported."""
     for name in site.agents:
         site.report(name)
@@ -38,21 +38,21 @@ def codes(site: ComputeSite) -> list[str]:
     return sorted(one.code for one in look.differences)
 
 
-def mend(site: ComputeSite, *remove: str) -> Mended:
+def mend(site: ComputeHarness, *remove: str) -> RepairResult:
     """Mend what a look finds, and let everything that follows happen."""
     checker = checker_of(site)
-    wanted = Wanted(site.run(checker.look()).differences, remove)
-    done: Mended = site.run(checker.mend(wanted))
+    wanted = RepairRequest(site.run(checker.look()).differences, remove)
+    done: RepairResult = site.run(checker.mend(wanted))
     site.settle()
     assert not done.failed
     return done
 
 
-def change(site: ComputeSite, act: Callable[[Connection], Awaitable[Any]]) -> None:
+def change(site: ComputeHarness, act: Callable[[Connection], Awaitable[Any]]) -> None:
     site.volumes.do(act)
 
 
-def furnished(site: ComputeSite) -> str:
+def furnished(site: ComputeHarness) -> str:
     """A server with a second volume, a snapshot of that, and beside it a server that was deleted."""
     gone, name = site.boot()["id"], site.boot()["id"]
     assert site.call("DELETE", f"/servers/{gone}").status == 204
@@ -67,7 +67,7 @@ def furnished(site: ComputeSite) -> str:
     return str(name)
 
 
-def test_services_agree_and_what_was_put_apart_is_mended(site: ComputeSite) -> None:
+def test_services_agree_and_what_was_put_apart_is_mended(site: ComputeHarness) -> None:
     """Ordinary use leaves no difference. Leftovers of a deleted server, wrong sums and states are found, mended, and found no more."""
     name = furnished(site)
     assert codes(site) == []
@@ -100,7 +100,7 @@ def test_services_agree_and_what_was_put_apart_is_mended(site: ComputeSite) -> N
     assert site.status(name) == "ACTIVE"
 
 
-def test_what_nobody_speaks_of_is_removed_only_by_its_id(site: ComputeSite) -> None:
+def test_what_nobody_speaks_of_is_removed_only_by_its_id(site: ComputeHarness) -> None:
     """Data on the ring and guests of hosts without a row may be all that is left after an older database was put back."""
     name = site.boot()["id"]
     block, images = (site.volumes.engine.for_service(one) for one in (BLOCK_STORAGE, IMAGES))
@@ -118,7 +118,7 @@ def test_what_nobody_speaks_of_is_removed_only_by_its_id(site: ComputeSite) -> N
     assert host.machines[name].power == RUNNING
 
 
-def test_lost_data_is_named_and_nothing_is_done_about_it(site: ComputeSite) -> None:
+def test_lost_data_is_named_and_nothing_is_done_about_it(site: ComputeHarness) -> None:
     """Nobody can mend it, and a row is the last that tells of it."""
     volume = site.volumes.add()
     site.run(site.volumes.engine.delete(volume.id))
@@ -130,7 +130,7 @@ def test_lost_data_is_named_and_nothing_is_done_about_it(site: ComputeSite) -> N
 
 @pytest.mark.parametrize(("node", "status"), [("", 200), ("node2", 403), (None, 403)])
 def test_only_the_operator_of_the_machine_is_answered(
-    site: ComputeSite, node: str | None, status: int
+    site: ComputeHarness, node: str | None, status: int
 ) -> None:
     """Over the process's own socket; no other machine of the cluster, and nobody who came over HTTP."""
 

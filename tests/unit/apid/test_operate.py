@@ -11,17 +11,17 @@ from pathlib import Path
 import msgspec
 import yaml
 
-from apid.operate.replication import Watch
+from apid.operate.replication import RebalanceMonitor
 from apid.operate.ring_report import disks_of
 from apid.operate.slow_requests import slowest, traced
-from apid.operate.ttl_cache import Recent
+from apid.operate.ttl_cache import TtlCache
 from cli.cluster.rebalance import describe
 from core.api.route import PUBLIC
 from objectd.wire import DeviceStatus
 from ring.goal import Goal
 from store.record import ObjectName
 from store.repair.plan import Table
-from tests.support.compute_harness import ComputeSite
+from tests.support.compute_harness import ComputeHarness
 from tests.support.local_cluster import ring_of
 from tests.support.operate_harness import ACCOUNT, OperateSite
 from tests.support.virtual_time import World, run
@@ -179,7 +179,9 @@ def test_who_follows_a_change_is_told_which_device_it_waits_for(tmp_path: Path) 
     async def work(site: OperateSite) -> None:
         store = site.service.store
         store.write_goal(Goal(store.draft(), 0, site.epoch.number, 0, 0))
-        stand = await Watch(store, site.cluster).stand({one: Table({}, {}) for one in (0, 1, 3)})
+        stand = await RebalanceMonitor(store, site.cluster).stand(
+            {one: Table({}, {}) for one in (0, 1, 3)}
+        )
         assert stand is not None
         assert describe(stand, paused=False).startswith("no answer from d2 (")
 
@@ -203,7 +205,7 @@ def test_why_an_object_is_where_it_is(tmp_path: Path) -> None:
 
 def test_why_a_server_is_nowhere(tmp_path: Path) -> None:
     """The compute service is asked, as the operators' own."""
-    compute = ComputeSite(tmp_path)
+    compute = ComputeHarness(tmp_path)
     server = compute.begin()
     site = OperateSite(tmp_path, compute.app)
     found = compute.run(site.get(f"/v1/why/server/{server}"))["server"]
@@ -253,7 +255,7 @@ def test_many_who_ask_wait_for_one_look() -> None:
         return await looks[-1]
 
     async def main(world: World) -> None:
-        recent = Recent(look, 5)
+        recent = TtlCache(look, 5)
         early = [asyncio.create_task(recent.get()) for _ in range(5)]
         await asyncio.sleep(0.1)
         recent.forget()

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from apid.operate.health_checks import room
+from apid.operate.health_checks import check_capacity
 from apid.operate.space import Point, described, full_in_s
 from apid.operate.space_log import FILE, KEPT, history, note
 from core.duration import duration
@@ -24,8 +24,8 @@ def test_the_pace_is_that_of_the_last_month() -> None:
     before = [Point(point.wall_us - 2000 * HOUR_US, 0, 0) for point in growing(100, 0)]
     left_s = full_in_s(before + growing(24 * 20, GB))
     assert left_s == pytest.approx(500 * 3600)
-    assert [one.note for one in room(left_s)] == [True]
-    assert list(room(40 * DAY_S)) == list(room(None)) == []
+    assert [one.note for one in check_capacity(left_s)] == [True]
+    assert list(check_capacity(40 * DAY_S)) == list(check_capacity(None)) == []
 
 
 def test_nobody_guesses_without_grounds() -> None:

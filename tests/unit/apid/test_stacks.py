@@ -12,18 +12,18 @@ from apid.services.orchestration import roles_of, token_of
 from core.auth.authenticator import Authenticator
 from core.auth.service_token import ServiceIdentity
 from proxy.caller import caller_of
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[IdentitySite]:
+def site(tmp_path: Path) -> Iterator[IdentityHarness]:
     """An identity service."""
-    made = IdentitySite(tmp_path)
+    made = IdentityHarness(tmp_path)
     yield made
     made.close()
 
 
-def test_stacks_stop_for_who_cannot_log_in(site: IdentitySite) -> None:
+def test_stacks_stop_for_who_cannot_log_in(site: IdentityHarness) -> None:
     """A user or project that is disabled, or whose domain is, and a role that was taken away."""
     homes = {who: site.make("domain", name=who)["id"] for who in ("people", "projects")}
     user = site.make("user", name="u", domain_id=homes["people"])["id"]
@@ -60,7 +60,7 @@ def test_stacks_stop_for_who_cannot_log_in(site: IdentitySite) -> None:
 
 def test_stacks_go_on_for_members_alone(tmp_path: Path) -> None:
     """Not for a user or project that is disabled or gone, nor for who may only read."""
-    site = IdentitySite(tmp_path)
+    site = IdentityHarness(tmp_path)
     project, user = site.make("project", name="p")["id"], site.make("user", name="u")["id"]
     roles = site.admin("GET", "/v3/roles").body["roles"]
 
@@ -93,7 +93,7 @@ def test_stacks_go_on_for_members_alone(tmp_path: Path) -> None:
     site.close()
 
 
-def test_a_stack_asks_the_object_store_by_its_owners_names(site: IdentitySite) -> None:
+def test_a_stack_asks_the_object_store_by_its_owners_names(site: IdentityHarness) -> None:
     """Else a policy that denies something to a name would not hold for what a stack reads for them."""
     domain = site.make("domain", name="lab")["id"]
     project = site.make("project", name="p", domain_id=domain)["id"]

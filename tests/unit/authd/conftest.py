@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.databases import ALL
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 from tests.support.postgres import PostgresServer
 
 
@@ -23,17 +23,17 @@ def address(request: pytest.FixtureRequest) -> str:
 @pytest.fixture(scope="module", params=ALL)
 def site(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[IdentitySite]:
+) -> Iterator[IdentityHarness]:
     """Shared by the tests of one module: each makes what it needs under names of its own."""
     directory: Path = tmp_path_factory.mktemp("identity")
-    made = IdentitySite(directory, address(request))
+    made = IdentityHarness(directory, address(request))
     yield made
     made.close()
 
 
 @pytest.fixture(params=ALL)
-def fresh(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IdentitySite]:
+def fresh(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[IdentityHarness]:
     """For a test that moves the clock or breaks something."""
-    made = IdentitySite(tmp_path, address(request))
+    made = IdentityHarness(tmp_path, address(request))
     yield made
     made.close()

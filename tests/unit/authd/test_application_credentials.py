@@ -6,30 +6,30 @@ from typing import Any
 
 import pytest
 
-from tests.support.identity_harness import IdentitySite, Reply
+from tests.support.identity_harness import IdentityHarness, Reply
 
 PASSWORD = "a-password"
 
 
-def demo_id(site: IdentitySite) -> str:
+def demo_id(site: IdentityHarness) -> str:
     """Id of the demo user."""
     return str(site.admin("GET", "/v3/users?name=demo").body["users"][0]["id"])
 
 
-def make(site: IdentitySite, name: str, **attributes: Any) -> Reply:
+def make(site: IdentityHarness, name: str, **attributes: Any) -> Reply:
     """Ask for an application credential of the demo user."""
     path = f"/v3/users/{demo_id(site)}/application_credentials"
     return site.demo("POST", path, {"application_credential": {"name": name, **attributes}})
 
 
-def login(site: IdentitySite, made: dict[str, Any]) -> Reply:
+def login(site: IdentityHarness, made: dict[str, Any]) -> Reply:
     """Log in with one."""
     given = {"id": made["id"], "secret": made["secret"]}
     identity = {"methods": ["application_credential"], "application_credential": given}
     return site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}})
 
 
-def test_one_is_made_and_logs_in(site: IdentitySite) -> None:
+def test_one_is_made_and_logs_in(site: IdentityHarness) -> None:
     """With all roles of its user or some of them; the secret is shown once."""
     made = make(site, "all").body["application_credential"]
     token = login(site, made).body["token"]
@@ -46,7 +46,7 @@ def test_one_is_made_and_logs_in(site: IdentitySite) -> None:
     assert login(site, less).status == 401
 
 
-def test_more_than_its_user_has_is_refused(site: IdentitySite) -> None:
+def test_more_than_its_user_has_is_refused(site: IdentityHarness) -> None:
     """400 for foreign roles, past ends and odd bodies; 403 for another's account."""
     for attributes in (
         {"roles": [{"name": "admin"}]},
@@ -72,7 +72,7 @@ def test_more_than_its_user_has_is_refused(site: IdentitySite) -> None:
     )
 
 
-def test_a_restricted_one_makes_no_others(site: IdentitySite) -> None:
+def test_a_restricted_one_makes_no_others(site: IdentityHarness) -> None:
     """An unrestricted one does, with no more roles than it has itself."""
     path = f"/v3/users/{demo_id(site)}/application_credentials"
     body = {"application_credential": {"name": "child"}}
@@ -90,7 +90,7 @@ def test_a_restricted_one_makes_no_others(site: IdentitySite) -> None:
     assert site.call("GET", "/v3/credentials", token=token).status == 403
 
 
-def test_the_id_of_anothers_cannot_be_read_through_ones_own_path(site: IdentitySite) -> None:
+def test_the_id_of_anothers_cannot_be_read_through_ones_own_path(site: IdentityHarness) -> None:
     """Whose it is decides, not the user in the path."""
     made = make(site, "private").body["application_credential"]
     site.make("user", name="thief", password=PASSWORD)
@@ -101,7 +101,7 @@ def test_the_id_of_anothers_cannot_be_read_through_ones_own_path(site: IdentityS
     assert site.call("DELETE", path, token=token).status == 403
 
 
-def test_access_rules_are_shared_and_outlive_their_credential(site: IdentitySite) -> None:
+def test_access_rules_are_shared_and_outlive_their_credential(site: IdentityHarness) -> None:
     """One rule for the same request; it goes when no credential has it any more."""
     rule = {"path": "/v2.1/servers/*/ips", "method": "GET", "service": "compute"}
     first = make(site, "ruled", access_rules=[rule]).body["application_credential"]
@@ -122,7 +122,7 @@ def test_access_rules_are_shared_and_outlive_their_credential(site: IdentitySite
     assert site.demo("GET", one).status == 404
 
 
-def test_a_users_access_rules_come_in_order(site: IdentitySite) -> None:
+def test_a_users_access_rules_come_in_order(site: IdentityHarness) -> None:
     """By service, path and method: their ids are chance, and clients compare lists."""
     rules = [
         {"service": service, "path": f"/{path}", "method": method}
@@ -136,7 +136,7 @@ def test_a_users_access_rules_come_in_order(site: IdentitySite) -> None:
 
 
 @pytest.mark.parametrize("how", ["grant", "membership", "group"])
-def test_it_goes_with_the_role_it_rests_on(site: IdentitySite, how: str) -> None:
+def test_it_goes_with_the_role_it_rests_on(site: IdentityHarness, how: str) -> None:
     """However that is taken away; when the user has the role again, the credential does not come back."""
     user = site.make("user", name=f"fired-{how}", password=PASSWORD)
     project = site.make("project", name=f"job-{how}")

@@ -6,11 +6,11 @@ from typing import Any
 
 import pytest
 
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 
 
 @pytest.fixture(scope="module")
-def scene(site: IdentitySite) -> dict[str, str]:
+def scene(site: IdentityHarness) -> dict[str, str]:
     """A user and a group of one member, with plain and inherited grants on a tree of projects."""
     ids = {"user": site.make("user", name="u")["id"], "member": site.make("user", name="m")["id"]}
     ids["group"] = site.make("group", name="g")["id"]
@@ -33,7 +33,7 @@ def scene(site: IdentitySite) -> dict[str, str]:
     return ids
 
 
-def listed(site: IdentitySite, query: str) -> list[dict[str, Any]]:
+def listed(site: IdentityHarness, query: str) -> list[dict[str, Any]]:
     """What the admin is shown."""
     found: list[dict[str, Any]] = site.admin("GET", f"/v3/role_assignments?{query}").body[
         "role_assignments"
@@ -41,7 +41,7 @@ def listed(site: IdentitySite, query: str) -> list[dict[str, Any]]:
     return found
 
 
-def test_grants_are_listed_as_they_were_given(site: IdentitySite, scene: dict[str, str]) -> None:
+def test_grants_are_listed_as_they_were_given(site: IdentityHarness, scene: dict[str, str]) -> None:
     """By user, by group, by target, by role, inherited or not."""
     mine = listed(site, f"user.id={scene['user']}")
     assert len(mine) == 3
@@ -59,7 +59,7 @@ def test_grants_are_listed_as_they_were_given(site: IdentitySite, scene: dict[st
 
 
 def test_the_effective_list_names_persons_projects_and_implied_roles(
-    site: IdentitySite, scene: dict[str, str]
+    site: IdentityHarness, scene: dict[str, str]
 ) -> None:
     """Members instead of groups, projects instead of what is inherited."""
     low = listed(site, f"scope.project.id={scene['low']}&effective")
@@ -78,7 +78,7 @@ def test_the_effective_list_names_persons_projects_and_implied_roles(
 
 
 def test_a_tree_is_listed_as_a_whole_and_with_names(
-    site: IdentitySite, scene: dict[str, str]
+    site: IdentityHarness, scene: dict[str, str]
 ) -> None:
     """include_subtree needs a project; include_names tells names and domains."""
     assert site.admin("GET", "/v3/role_assignments?include_subtree=1").status == 400
@@ -100,12 +100,14 @@ def test_a_tree_is_listed_as_a_whole_and_with_names(
         "effective&scope.domain.id=a&scope.OS-INHERIT:inherited_to=projects",
     ],
 )
-def test_filters_that_contradict_each_other_are_400(site: IdentitySite, query: str) -> None:
+def test_filters_that_contradict_each_other_are_400(site: IdentityHarness, query: str) -> None:
     """A grant has one actor and one target."""
     assert site.admin("GET", f"/v3/role_assignments?{query}").status == 400
 
 
-def test_a_domains_reader_sees_the_domain_only(site: IdentitySite, scene: dict[str, str]) -> None:
+def test_a_domains_reader_sees_the_domain_only(
+    site: IdentityHarness, scene: dict[str, str]
+) -> None:
     """And a member of a project sees nothing."""
     reader = site.make("user", name="eyes", password="p" * 8, domain_id=scene["domain"])
     grant = f"/v3/domains/{scene['domain']}/users/{reader['id']}/roles/{scene['role-reader']}"

@@ -11,25 +11,25 @@ from tests.support.identity_harness import (
     ADMIN_PASSWORD,
     ADMIN_PROJECT,
     DEMO_PASSWORD,
-    IdentitySite,
+    IdentityHarness,
     Reply,
 )
 
 US = 1_000_000
 
 
-def subject(site: IdentitySite, token: str) -> Reply:
+def subject(site: IdentityHarness, token: str) -> Reply:
     return site.admin("GET", "/v3/auth/tokens", headers={"X-Subject-Token": token})
 
 
-def rescope(site: IdentitySite, token: str, scope: object = None) -> Reply:
+def rescope(site: IdentityHarness, token: str, scope: object = None) -> Reply:
     auth: dict[str, object] = {"identity": {"methods": ["token"], "token": {"id": token}}}
     if scope is not None:
         auth["scope"] = scope
     return site.call("POST", "/v3/auth/tokens", {"auth": auth})
 
 
-def test_a_log_in_gives_a_token_that_says_who_and_what_for(site: IdentitySite) -> None:
+def test_a_log_in_gives_a_token_that_says_who_and_what_for(site: IdentityHarness) -> None:
     """With roles, catalog and times; it validates as it was given."""
     reply = site.login("admin", ADMIN_PASSWORD, {"project": {"id": ADMIN_PROJECT}})
     assert reply.status == 201
@@ -49,7 +49,7 @@ def test_a_log_in_gives_a_token_that_says_who_and_what_for(site: IdentitySite) -
     )
 
 
-def test_every_scope(site: IdentitySite) -> None:
+def test_every_scope(site: IdentityHarness) -> None:
     """Project, domain, system, none; by id and by name."""
     for scope, key in (
         ({"project": {"name": "admin", "domain": {"name": "Default"}}}, "project"),
@@ -66,7 +66,7 @@ def test_every_scope(site: IdentitySite) -> None:
     assert default["project"]["id"] == ADMIN_PROJECT
 
 
-def test_scopes_that_cannot_be_had_are_401_and_malformed_ones_400(site: IdentitySite) -> None:
+def test_scopes_that_cannot_be_had_are_401_and_malformed_ones_400(site: IdentityHarness) -> None:
     """Whether the target does not exist or merely gives no role."""
     for scope in (
         {"project": {"id": "none"}},
@@ -87,7 +87,7 @@ def test_scopes_that_cannot_be_had_are_401_and_malformed_ones_400(site: Identity
         assert site.login("demo", DEMO_PASSWORD, scope).status == 400, scope
 
 
-def test_a_refused_log_in_tells_nothing(site: IdentitySite) -> None:
+def test_a_refused_log_in_tells_nothing(site: IdentityHarness) -> None:
     """Unknown user, unknown domain, wrong password and disabled user get one answer."""
     site.make("user", name="sleeper", password="x", enabled=False)
     replies = [
@@ -101,7 +101,7 @@ def test_a_refused_log_in_tells_nothing(site: IdentitySite) -> None:
     assert len({reply.raw for reply in replies}) == 1
 
 
-def test_a_chain_of_rescopes_never_outlives_the_first_token(fresh: IdentitySite) -> None:
+def test_a_chain_of_rescopes_never_outlives_the_first_token(fresh: IdentityHarness) -> None:
     """However often and to whatever; the chain's audit id stays."""
     first = fresh.login("admin", ADMIN_PASSWORD, {"project": {"id": ADMIN_PROJECT}})
     ends = first.body["token"]["expires_at"]
@@ -119,7 +119,7 @@ def test_a_chain_of_rescopes_never_outlives_the_first_token(fresh: IdentitySite)
     assert fresh.call("GET", "/v3/auth/catalog", token=token).status == 401
 
 
-def test_a_revoked_token_is_gone_and_others_are_not(site: IdentitySite) -> None:
+def test_a_revoked_token_is_gone_and_others_are_not(site: IdentityHarness) -> None:
     """404 for whoever validates it, 401 for whoever uses it."""
     one = site.login("demo", DEMO_PASSWORD).headers["x-subject-token"]
     two = site.login("demo", DEMO_PASSWORD).headers["x-subject-token"]
@@ -131,7 +131,7 @@ def test_a_revoked_token_is_gone_and_others_are_not(site: IdentitySite) -> None:
     assert site.call("GET", "/v3/auth/catalog", token=two).status == 200
 
 
-def test_a_new_password_or_a_disabled_user_ends_all_their_tokens(site: IdentitySite) -> None:
+def test_a_new_password_or_a_disabled_user_ends_all_their_tokens(site: IdentityHarness) -> None:
     """At once."""
     user = site.make("user", name="changing", password="one")
     token = site.login("changing", "one").headers["x-subject-token"]
@@ -148,7 +148,7 @@ def test_a_new_password_or_a_disabled_user_ends_all_their_tokens(site: IdentityS
     assert subject(site, token).status == 404
 
 
-def test_two_factors_in_one_step_or_two_with_a_receipt(fresh: IdentitySite) -> None:
+def test_two_factors_in_one_step_or_two_with_a_receipt(fresh: IdentityHarness) -> None:
     """A passcode counts once; a receipt is no token."""
     site = fresh
     secret = b"12345678901234567890"
@@ -198,7 +198,7 @@ def test_two_factors_in_one_step_or_two_with_a_receipt(fresh: IdentitySite) -> N
     assert site.call("POST", "/v3/auth/tokens", second, headers=headers).status == 401
 
 
-def test_factors_of_two_people_do_not_add_up(site: IdentitySite) -> None:
+def test_factors_of_two_people_do_not_add_up(site: IdentityHarness) -> None:
     """A token of one and the password of another are nobody's."""
     token = site.token("demo")
     identity = {
@@ -211,7 +211,7 @@ def test_factors_of_two_people_do_not_add_up(site: IdentitySite) -> None:
     assert site.call("POST", "/v3/auth/tokens", {"auth": {"identity": identity}}).status == 401
 
 
-def test_what_a_caller_may_log_in_to(site: IdentitySite) -> None:
+def test_what_a_caller_may_log_in_to(site: IdentityHarness) -> None:
     """Their projects and domains, and whether the system is among it."""
     mine = site.demo("GET", "/v3/auth/projects").body["projects"]
     assert [project["name"] for project in mine] == ["demo"]
@@ -222,7 +222,7 @@ def test_what_a_caller_may_log_in_to(site: IdentitySite) -> None:
     assert names == {"admin", "demo"}
 
 
-def test_many_projects_take_no_more_statements_than_few(site: IdentitySite) -> None:
+def test_many_projects_take_no_more_statements_than_few(site: IdentityHarness) -> None:
     """Each page of the console asks for them."""
     users = site.admin("GET", "/v3/users?name=demo").body["users"]
     roles = site.admin("GET", "/v3/roles?name=member").body["roles"]

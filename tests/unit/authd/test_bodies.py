@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from core.api.route import Route
-from core.api.schema import Shape
-from tests.support.identity_harness import ADMIN_PROJECT, IdentitySite
+from core.api.schema import ObjectSchema
+from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness
 
 OVER_LONG = "x" * 5000
 # What makes a body whole but for the attribute that is tried.
@@ -29,18 +29,18 @@ WHOLE: dict[str, dict[str, Any]] = {
 
 def attributes_of(route: Route) -> list[tuple[str, str]]:
     """The key and each attribute of a route's body."""
-    if not isinstance(route.body, Shape):
+    if not isinstance(route.body, ObjectSchema):
         return []
     return [
         (key, name)
         for key, inner in route.body.attributes.items()
-        if isinstance(inner, Shape)
+        if isinstance(inner, ObjectSchema)
         for name in inner.attributes
     ]
 
 
 @pytest.mark.parametrize("value", [OVER_LONG, [OVER_LONG], 2**70, "\0"])
-def test_absurd_attributes_are_no_internal_errors(site: IdentitySite, value: Any) -> None:
+def test_absurd_attributes_are_no_internal_errors(site: IdentityHarness, value: Any) -> None:
     """What a column cannot hold is refused before it gets there."""
     user_id = site.admin("GET", "/v3/users?name=demo").body["users"][0]["id"]
     known = {"{user_id}": user_id, "{project_id}": ADMIN_PROJECT, "{domain_id}": "default"}
@@ -56,7 +56,7 @@ def test_absurd_attributes_are_no_internal_errors(site: IdentitySite, value: Any
 
 
 @pytest.mark.parametrize("value", ["true", "false", "True", 1, 0, "yes", None, []])
-def test_a_truth_is_a_boolean_wherever_it_is_asked_for(site: IdentitySite, value: Any) -> None:
+def test_a_truth_is_a_boolean_wherever_it_is_asked_for(site: IdentityHarness, value: Any) -> None:
     """400 for texts and numbers that only read like one."""
     for kind in ("domain", "project", "user", "service"):
         plural = f"/v3/{kind}s"
@@ -68,7 +68,7 @@ def test_a_truth_is_a_boolean_wherever_it_is_asked_for(site: IdentitySite, value
     ("kind", "most"),
     [("domain", 64), ("project", 64), ("group", 64), ("user", 255), ("role", 255)],
 )
-def test_names_have_a_longest_length(site: IdentitySite, kind: str, most: int) -> None:
+def test_names_have_a_longest_length(site: IdentityHarness, kind: str, most: int) -> None:
     """Just as long is fine, one character more is 400; so is nothing but blanks."""
     site.make(kind, name="n" * most)
     for name in ("n" * (most + 1), "", "   "):

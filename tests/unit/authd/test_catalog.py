@@ -8,12 +8,12 @@ from typing import Any
 import pytest
 
 from authd.bootstrap import add_new_services, follow_address
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 
 NUMBERS = itertools.count()
 
 
-def service_of(site: IdentitySite) -> dict[str, Any]:
+def service_of(site: IdentityHarness) -> dict[str, Any]:
     """A new service with one endpoint in a new region."""
     name = f"s{next(NUMBERS)}"
     service = site.make("service", type=name, name=name)
@@ -28,13 +28,13 @@ def service_of(site: IdentitySite) -> dict[str, Any]:
     return {"service": service, "region": region, "endpoint": endpoint, "type": name}
 
 
-def types_in(site: IdentitySite, who: str) -> set[str]:
+def types_in(site: IdentityHarness, who: str) -> set[str]:
     """Types of service in a caller's catalog that have endpoints."""
     found = site.call("GET", "/v3/auth/catalog", token=site.token(who)).body["catalog"]
     return {one["type"] for one in found if one["endpoints"]}
 
 
-def test_endpoints_follow_the_machine_to_another_address(site: IdentitySite) -> None:
+def test_endpoints_follow_the_machine_to_another_address(site: IdentityHarness) -> None:
     """Those that lead to a place where the cloud was before; an operator's own name for it stays."""
 
     def urls() -> set[str]:
@@ -58,7 +58,7 @@ def test_endpoints_follow_the_machine_to_another_address(site: IdentitySite) -> 
     assert urls() == before
 
 
-def test_regions_form_a_forest(site: IdentitySite) -> None:
+def test_regions_form_a_forest(site: IdentityHarness) -> None:
     """Unknown parents, circles, ids taken and regions in use are refused."""
     site.make("region", id="top", description="d")
     low = site.make("region", parent_region_id="top")
@@ -82,7 +82,7 @@ def test_regions_form_a_forest(site: IdentitySite) -> None:
     assert site.admin("GET", "/v3/regions/chosen").status == 404
 
 
-def test_services_and_endpoints_come_and_go_in_the_catalog(site: IdentitySite) -> None:
+def test_services_and_endpoints_come_and_go_in_the_catalog(site: IdentityHarness) -> None:
     """Disabled ones are not shown; a service takes its endpoints with it."""
     made = service_of(site)
     endpoint = f"/v3/endpoints/{made['endpoint']['id']}"
@@ -113,7 +113,7 @@ def test_services_and_endpoints_come_and_go_in_the_catalog(site: IdentitySite) -
     ],
 )
 def test_endpoints_that_lead_nowhere_are_400(
-    site: IdentitySite, attributes: dict[str, Any]
+    site: IdentityHarness, attributes: dict[str, Any]
 ) -> None:
     """Unknown service or region, wrong types, addresses that cannot be filled."""
     service = site.admin("GET", "/v3/services?type=identity").body["services"][0]
@@ -121,7 +121,7 @@ def test_endpoints_that_lead_nowhere_are_400(
     assert site.admin("POST", "/v3/endpoints", {"endpoint": given}).status == 400
 
 
-def test_a_project_may_have_a_choice_of_endpoints(site: IdentitySite) -> None:
+def test_a_project_may_have_a_choice_of_endpoints(site: IdentityHarness) -> None:
     """Its catalog then shows those alone: named one by one or by an endpoint group."""
     one, other, third = service_of(site), service_of(site), service_of(site)
     project_id = site.admin("GET", "/v3/projects?name=demo").body["projects"][0]["id"]
@@ -156,7 +156,7 @@ def test_a_project_may_have_a_choice_of_endpoints(site: IdentitySite) -> None:
     assert third["type"] in types_in(site, "demo")
 
 
-def test_policies_are_kept_and_the_most_specific_counts(site: IdentitySite) -> None:
+def test_policies_are_kept_and_the_most_specific_counts(site: IdentityHarness) -> None:
     """For an endpoint itself, for its service in its region, or for its service."""
     made = service_of(site)
     wide = site.make("policy", type="application/json", blob="{}")
@@ -183,7 +183,7 @@ def test_policies_are_kept_and_the_most_specific_counts(site: IdentitySite) -> N
     assert site.demo("GET", "/v3/policies").status == 403
 
 
-def test_a_cloud_of_an_earlier_release_lists_its_newer_services(site: IdentitySite) -> None:
+def test_a_cloud_of_an_earlier_release_lists_its_newer_services(site: IdentityHarness) -> None:
     """Once, and not again when an operator has disabled one."""
     plan = site.plan._replace(
         orchestration_url="http://cloud.test:5000/orchestration/v1/$(project_id)s"

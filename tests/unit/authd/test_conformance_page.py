@@ -6,14 +6,14 @@ import re
 from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-identity.md"
 ROW = re.compile(r"^\| `(?P<method>[A-Z]+) (?P<path>[^`]+)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)
 GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 
 
-def test_the_page_lists_every_operation_and_no_other(site: IdentitySite) -> None:
+def test_the_page_lists_every_operation_and_no_other(site: IdentityHarness) -> None:
     """Compared with the routing table itself."""
     page = PAGE.read_text()
     listed = [(row["method"], row["path"], row["rule"]) for row in ROW.finditer(page)]

@@ -8,21 +8,21 @@ from typing import Any
 import sqlalchemy as sa
 
 from authd.credential import credentials
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 
 
-def demo_ids(site: IdentitySite) -> tuple[str, str]:
+def demo_ids(site: IdentityHarness) -> tuple[str, str]:
     """User and project of the demo user."""
     token = site.demo("GET", "/v3/auth/tokens", headers=subject(site)).body["token"]
     return token["user"]["id"], token["project"]["id"]
 
 
-def subject(site: IdentitySite) -> dict[str, str]:
+def subject(site: IdentityHarness) -> dict[str, str]:
     """The demo user's token as the subject of a call."""
     return {"x-subject-token": site.token("demo")}
 
 
-def make_ec2(site: IdentitySite) -> dict[str, Any]:
+def make_ec2(site: IdentityHarness) -> dict[str, Any]:
     """An EC2 credential of the demo user."""
     user_id, project_id = demo_ids(site)
     path = f"/v3/users/{user_id}/credentials/OS-EC2"
@@ -32,7 +32,7 @@ def make_ec2(site: IdentitySite) -> dict[str, Any]:
     return made
 
 
-def test_a_user_keeps_a_secret_of_their_own(site: IdentitySite) -> None:
+def test_a_user_keeps_a_secret_of_their_own(site: IdentityHarness) -> None:
     """Made, listed, shown, changed and removed by its owner; not seen by anybody without a role for it."""
     user_id, _ = demo_ids(site)
     body = {"credential": {"type": "cert", "blob": "hidden words", "user_id": user_id}}
@@ -50,7 +50,7 @@ def test_a_user_keeps_a_secret_of_their_own(site: IdentitySite) -> None:
     assert site.demo("GET", path).status == 403
 
 
-def test_blobs_are_not_stored_in_clear(site: IdentitySite) -> None:
+def test_blobs_are_not_stored_in_clear(site: IdentityHarness) -> None:
     """Neither as they are nor under a key that opens another row."""
     made = make_ec2(site)
 
@@ -64,7 +64,7 @@ def test_blobs_are_not_stored_in_clear(site: IdentitySite) -> None:
     assert made["secret"].encode() not in site.run(read())
 
 
-def test_an_ec2_credential_is_found_by_its_access_key(site: IdentitySite) -> None:
+def test_an_ec2_credential_is_found_by_its_access_key(site: IdentityHarness) -> None:
     """The look-up that signatures are verified with, and both faces of the API show the same."""
     made = make_ec2(site)
 
@@ -85,7 +85,7 @@ def test_an_ec2_credential_is_found_by_its_access_key(site: IdentitySite) -> Non
 
 
 def test_ec2_credentials_without_a_key_or_with_another_binding_are_refused(
-    site: IdentitySite,
+    site: IdentityHarness,
 ) -> None:
     """400 for blobs that are no object with an access key, or that would change what they are bound to."""
     user_id, project_id = demo_ids(site)
@@ -110,7 +110,7 @@ def test_ec2_credentials_without_a_key_or_with_another_binding_are_refused(
     assert site.demo("PATCH", path, {"credential": {"type": "cert"}}).status == 400
 
 
-def test_an_ec2_credential_may_get_new_keys(site: IdentitySite) -> None:
+def test_an_ec2_credential_may_get_new_keys(site: IdentityHarness) -> None:
     """Which count from then on, unless another credential has that access key; the old ones do not."""
     first, second = make_ec2(site), make_ec2(site)
     path = f"/v3/credentials/{credentials.ec2_id(first['access'])}"
@@ -126,7 +126,7 @@ def test_an_ec2_credential_may_get_new_keys(site: IdentitySite) -> None:
     assert site.demo("GET", f"{own}/{first['access']}").status == 404
 
 
-def test_nobody_reads_the_ec2_credentials_of_others(site: IdentitySite) -> None:
+def test_nobody_reads_the_ec2_credentials_of_others(site: IdentityHarness) -> None:
     """Whose it is decides, not the user in the path: an administrator reads it, a thief does not."""
     made = make_ec2(site)
     site.make("user", name="thief", password="thief-pass")

@@ -5,12 +5,12 @@ from __future__ import annotations
 import sqlalchemy as sa
 
 from authd.identity import domain_options
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 
 GIVEN = {"identity": {"driver": "ldap"}, "ldap": {"url": "ldap://x", "user_tree_dn": "ou=Users"}}
 
 
-def test_options_are_kept_shown_changed_and_forgotten(site: IdentitySite) -> None:
+def test_options_are_kept_shown_changed_and_forgotten(site: IdentityHarness) -> None:
     """All of them, those of a group, or a single one."""
     domain = site.make("domain", name="configured")
     path = f"/v3/domains/{domain['id']}/config"
@@ -36,7 +36,7 @@ def test_options_are_kept_shown_changed_and_forgotten(site: IdentitySite) -> Non
     assert site.demo("GET", path).status == 403
 
 
-def test_unknown_options_and_wrong_shapes_are_refused(site: IdentitySite) -> None:
+def test_unknown_options_and_wrong_shapes_are_refused(site: IdentityHarness) -> None:
     """403 for what the configuration does not know, 400 for what is no configuration."""
     domain = site.make("domain", name="misconfigured")
     path = f"/v3/domains/{domain['id']}/config"
@@ -49,7 +49,7 @@ def test_unknown_options_and_wrong_shapes_are_refused(site: IdentitySite) -> Non
     assert site.admin("PUT", "/v3/domains/none/config", {"config": GIVEN}).status == 404
 
 
-def test_a_password_is_sealed_and_never_shown(site: IdentitySite) -> None:
+def test_a_password_is_sealed_and_never_shown(site: IdentityHarness) -> None:
     """Neither by the API nor in the database."""
     domain = site.make("domain", name="secretive")
     path = f"/v3/domains/{domain['id']}/config"
@@ -66,7 +66,7 @@ def test_a_password_is_sealed_and_never_shown(site: IdentitySite) -> None:
     assert "very-secret" not in site.run(stored())
 
 
-def test_defaults_and_password_rules_can_be_read(site: IdentitySite) -> None:
+def test_defaults_and_password_rules_can_be_read(site: IdentityHarness) -> None:
     """Defaults by administrators, what passwords must look like by everybody."""
     top = "/v3/domains/config"
     assert set(site.admin("GET", f"{top}/default").body["config"]) == {"identity", "ldap"}

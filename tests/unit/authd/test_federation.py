@@ -7,19 +7,19 @@ from typing import Any
 
 import pytest
 
-from tests.support.identity_harness import ADMIN_PASSWORD, IdentitySite
+from tests.support.identity_harness import ADMIN_PASSWORD, IdentityHarness
 
 BASE = "/v3/OS-FEDERATION"
 RULES = [{"local": [{"user": {"name": "{0}"}}], "remote": [{"type": "sub"}]}]
 
 
-def put(site: IdentitySite, path: str, kind: str, **attributes: Any) -> Any:
+def put(site: IdentityHarness, path: str, kind: str, **attributes: Any) -> Any:
     reply = site.admin("PUT", f"{BASE}/{path}", {kind: attributes})
     assert reply.status == 201, reply
     return reply.body[kind]
 
 
-def test_a_provider_has_a_domain_of_its_own(site: IdentitySite) -> None:
+def test_a_provider_has_a_domain_of_its_own(site: IdentityHarness) -> None:
     """Unless it is given one; remote ids belong to one provider only."""
     made = put(site, "identity_providers/one", "identity_provider", id="one", remote_ids=["a"])
     assert site.admin("GET", f"/v3/domains/{made['domain_id']}").status == 200
@@ -37,7 +37,7 @@ def test_a_provider_has_a_domain_of_its_own(site: IdentitySite) -> None:
     assert site.admin("GET", path).status == 404
 
 
-def test_mappings_and_protocols(site: IdentitySite) -> None:
+def test_mappings_and_protocols(site: IdentityHarness) -> None:
     """Made, shown, changed, removed."""
     put(site, "identity_providers/idp", "identity_provider")
     put(site, "mappings/m", "mapping", rules=RULES, schema_version=None)
@@ -56,7 +56,7 @@ def test_mappings_and_protocols(site: IdentitySite) -> None:
     assert site.admin("GET", f"{BASE}/mappings/m").status == 404
 
 
-def test_service_providers(site: IdentitySite) -> None:
+def test_service_providers(site: IdentityHarness) -> None:
     """Made, listed, changed, removed."""
     urls = {"auth_url": "https://a/v3", "sp_url": "https://a/sp"}
     made = put(site, "service_providers/sp", "service_provider", **urls)
@@ -83,12 +83,12 @@ def test_service_providers(site: IdentitySite) -> None:
         [{"local": [{"unknown": 1}], "remote": [{"type": "s"}]}],
     ],
 )
-def test_rules_that_cannot_be_followed_are_refused(site: IdentitySite, rules: Any) -> None:
+def test_rules_that_cannot_be_followed_are_refused(site: IdentityHarness, rules: Any) -> None:
     """When they are written, not when somebody wants to log in."""
     assert site.admin("PUT", f"{BASE}/mappings/bad", {"mapping": {"rules": rules}}).status == 400
 
 
-def test_log_in_without_settings_or_token_is_refused(site: IdentitySite) -> None:
+def test_log_in_without_settings_or_token_is_refused(site: IdentityHarness) -> None:
     """A provider that is not in federation.yaml is never asked anything."""
     path = f"{BASE}/identity_providers/ghost/protocols/openid/auth"
     assert site.call("POST", path).status == 401
@@ -98,7 +98,7 @@ def test_log_in_without_settings_or_token_is_refused(site: IdentitySite) -> None
 
 
 def test_the_log_says_why_a_provider_was_not_heard(
-    site: IdentitySite, caplog: pytest.LogCaptureFixture
+    site: IdentityHarness, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Who tries to log in is told no more than that it was not."""
     put(site, "identity_providers/deaf", "identity_provider", enabled=True)
@@ -117,7 +117,7 @@ def test_the_log_says_why_a_provider_was_not_heard(
     assert "Connection refused" in caplog.text
 
 
-def test_oauth_clients_are_application_credentials(site: IdentitySite) -> None:
+def test_oauth_clients_are_application_credentials(site: IdentityHarness) -> None:
     """RFC 6749: the token is Bearer, errors have OAuth's form."""
     shown = site.admin("GET", "/v3/auth/tokens", headers={"X-Subject-Token": site.token("demo")})
     user_id = shown.body["token"]["user"]["id"]

@@ -11,7 +11,7 @@ import pytest
 
 from authd.accounts import members, numbers
 from authd.token import revocations
-from authd.token.lookups import LookUps
+from authd.token.lookups import Lookups
 from authd.token.revocation_feed import Followers
 from core.auth.identity_client import IdentityLink
 from core.auth.identity_wire import PrincipalName
@@ -19,7 +19,7 @@ from core.auth.keyring import Keyring
 from core.auth.revocation import CREDENTIAL, USER
 from core.errors import Refused, Unavailable
 from core.sql.rows import Row
-from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentitySite
+from tests.support.identity_harness import ADMIN_PASSWORD, ADMIN_PROJECT, IdentityHarness
 
 KEY = b"k" * 32
 ROOT = "ROOT" * 5
@@ -29,7 +29,7 @@ WITHIN_S = 1.0
 class Line:
     """A site's followers at a socket, and one service that follows."""
 
-    def __init__(self, site: IdentitySite) -> None:
+    def __init__(self, site: IdentityHarness) -> None:
         self.site = site
         self.address = f"unix:{site.directory}/apid.sock"
         self.followers: Followers | None = None
@@ -38,7 +38,7 @@ class Line:
         self.link = IdentityLink(site.env, self.address, KEY, keyring)
 
     async def serve(self) -> None:
-        self.followers = Followers(self.site.authority, KEY, LookUps(self.site.authority).table())
+        self.followers = Followers(self.site.authority, KEY, Lookups(self.site.authority).table())
         await self.followers.listen(self.address)
 
     def die(self) -> None:
@@ -61,7 +61,7 @@ class Line:
 
 
 @contextlib.asynccontextmanager
-async def following(site: IdentitySite) -> AsyncIterator[Line]:
+async def following(site: IdentityHarness) -> AsyncIterator[Line]:
     line = Line(site)
     await line.serve()
     line.link.start()
@@ -73,12 +73,12 @@ async def following(site: IdentitySite) -> AsyncIterator[Line]:
         line.die()
 
 
-def user_of(site: IdentitySite, token: str) -> str:
+def user_of(site: IdentityHarness, token: str) -> str:
     shown = site.admin("GET", "/v3/auth/tokens", headers={"X-Subject-Token": token})
     return str(shown.body["token"]["user"]["id"])
 
 
-def test_a_revocation_arrives_by_itself(fresh: IdentitySite) -> None:
+def test_a_revocation_arrives_by_itself(fresh: IdentityHarness) -> None:
     """Within a second of its commit; what came before the start is known at the start."""
     token, user_id = fresh.token("demo"), user_of(fresh, fresh.token("demo"))
 
@@ -94,7 +94,7 @@ def test_a_revocation_arrives_by_itself(fresh: IdentitySite) -> None:
     fresh.run(play())
 
 
-def test_nothing_counts_before_the_first_contact(fresh: IdentitySite) -> None:
+def test_nothing_counts_before_the_first_contact(fresh: IdentityHarness) -> None:
     """A token may have been revoked: 503, not 200."""
     token = fresh.token("demo")
 
@@ -113,7 +113,7 @@ def test_nothing_counts_before_the_first_contact(fresh: IdentitySite) -> None:
     fresh.run(play())
 
 
-def test_tokens_and_known_keys_count_while_the_service_is_down(fresh: IdentitySite) -> None:
+def test_tokens_and_known_keys_count_while_the_service_is_down(fresh: IdentityHarness) -> None:
     """And what was revoked meanwhile is caught up with."""
     token, user_id = fresh.token("demo"), user_of(fresh, fresh.token("demo"))
 
@@ -133,7 +133,7 @@ def test_tokens_and_known_keys_count_while_the_service_is_down(fresh: IdentitySi
     fresh.run(play())
 
 
-def test_access_keys_and_log_ins_are_looked_up(fresh: IdentitySite) -> None:
+def test_access_keys_and_log_ins_are_looked_up(fresh: IdentityHarness) -> None:
     """With the roles of now; wrong ones are nobody's; a revoked key is asked for again."""
 
     async def play() -> None:
@@ -165,7 +165,7 @@ def test_access_keys_and_log_ins_are_looked_up(fresh: IdentitySite) -> None:
     fresh.run(play())
 
 
-def test_the_domain_and_the_number_of_a_project_are_looked_up(fresh: IdentitySite) -> None:
+def test_the_domain_and_the_number_of_a_project_are_looked_up(fresh: IdentityHarness) -> None:
     """For names in ACLs and policies; a project that is not there has none, and may still come."""
     domain = fresh.make("domain", name="lab")["id"]
     project = fresh.make("project", name="work", domain_id=domain)["id"]
@@ -184,7 +184,7 @@ def test_the_domain_and_the_number_of_a_project_are_looked_up(fresh: IdentitySit
     fresh.run(play())
 
 
-def test_whom_a_policy_names_is_looked_up(fresh: IdentitySite) -> None:
+def test_whom_a_policy_names_is_looked_up(fresh: IdentityHarness) -> None:
     """Projects, users by name or id, and what IAM has made."""
     user_id = user_of(fresh, fresh.token("demo"))
     role: Row = {"kind": "role", "name": "backup", "path": "/nightly/", "tags": {}}
@@ -212,7 +212,7 @@ def test_whom_a_policy_names_is_looked_up(fresh: IdentitySite) -> None:
 
 
 def test_without_the_installations_key_there_is_no_line(
-    fresh: IdentitySite, tmp_path: Path
+    fresh: IdentityHarness, tmp_path: Path
 ) -> None:
     """The socket answers nobody else."""
     del tmp_path

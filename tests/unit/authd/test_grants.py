@@ -6,18 +6,18 @@ from typing import Any
 
 import pytest
 
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 
 PASSWORD = "a-password"
 
 
-def role_id(site: IdentitySite, name: str) -> str:
+def role_id(site: IdentityHarness, name: str) -> str:
     """Id of a role of the whole cloud."""
     found = site.admin("GET", f"/v3/roles?name={name}").body["roles"]
     return str(found[0]["id"])
 
 
-def roles_on(site: IdentitySite, user: str, project_id: str) -> list[str] | None:
+def roles_on(site: IdentityHarness, user: str, project_id: str) -> list[str] | None:
     """Names of the roles that a log-in on a project carries; None when it is refused."""
     reply = site.login(user, PASSWORD, {"project": {"id": project_id}})
     if reply.status == 401:
@@ -28,7 +28,7 @@ def roles_on(site: IdentitySite, user: str, project_id: str) -> list[str] | None
 class Cast:
     """A user in a group, a project with a child, all named after the test."""
 
-    def __init__(self, site: IdentitySite, name: str) -> None:
+    def __init__(self, site: IdentityHarness, name: str) -> None:
         self.name = name
         self.user: dict[str, Any] = site.make("user", name=name, password=PASSWORD)
         self.group: dict[str, Any] = site.make("group", name=name)
@@ -39,12 +39,12 @@ class Cast:
 
 
 @pytest.fixture
-def cast(site: IdentitySite, request: pytest.FixtureRequest) -> Cast:
+def cast(site: IdentityHarness, request: pytest.FixtureRequest) -> Cast:
     """Somebody new for each test."""
     return Cast(site, request.node.name[5:60])
 
 
-def test_a_grant_is_given_seen_and_taken_away(site: IdentitySite, cast: Cast) -> None:
+def test_a_grant_is_given_seen_and_taken_away(site: IdentityHarness, cast: Cast) -> None:
     """204 for each, 404 afterwards; the token that carried it counts no more."""
     path = f"/v3/projects/{cast.project['id']}/users/{cast.user['id']}/roles"
     member = role_id(site, "member")
@@ -62,7 +62,7 @@ def test_a_grant_is_given_seen_and_taken_away(site: IdentitySite, cast: Cast) ->
     assert roles_on(site, cast.name, cast.project["id"]) is None
 
 
-def test_what_a_group_has_its_members_have(site: IdentitySite, cast: Cast) -> None:
+def test_what_a_group_has_its_members_have(site: IdentityHarness, cast: Cast) -> None:
     """Until they leave the group."""
     grant = f"/v3/projects/{cast.project['id']}/groups/{cast.group['id']}/roles"
     assert site.admin("PUT", f"{grant}/{role_id(site, 'reader')}").status == 204
@@ -81,7 +81,7 @@ def test_what_a_group_has_its_members_have(site: IdentitySite, cast: Cast) -> No
 
 
 def test_an_inherited_grant_counts_below_and_not_on_its_place(
-    site: IdentitySite, cast: Cast
+    site: IdentityHarness, cast: Cast
 ) -> None:
     """On projects below a project, and on all projects of a domain."""
     member = role_id(site, "member")
@@ -104,7 +104,7 @@ def test_an_inherited_grant_counts_below_and_not_on_its_place(
     assert roles_on(site, cast.name, cast.child["id"]) == ["member", "reader"]
 
 
-def test_system_grants_open_the_system_scope(site: IdentitySite, cast: Cast) -> None:
+def test_system_grants_open_the_system_scope(site: IdentityHarness, cast: Cast) -> None:
     """For users and for groups, and not for a domain's role."""
     path = f"/v3/system/users/{cast.user['id']}/roles"
     scope = {"system": {"all": True}}
@@ -120,7 +120,9 @@ def test_system_grants_open_the_system_scope(site: IdentitySite, cast: Cast) -> 
     assert site.admin("PUT", f"{path}/{local['id']}").status == 400
 
 
-def test_a_domain_role_counts_only_through_what_it_implies(site: IdentitySite, cast: Cast) -> None:
+def test_a_domain_role_counts_only_through_what_it_implies(
+    site: IdentityHarness, cast: Cast
+) -> None:
     """It is in no token, and counts in its own domain only."""
     local = site.make("role", name=f"{cast.name}-local", domain_id="default")
     path = f"/v3/projects/{cast.project['id']}/users/{cast.user['id']}/roles/{local['id']}"
@@ -138,7 +140,7 @@ def test_a_domain_role_counts_only_through_what_it_implies(site: IdentitySite, c
     assert site.admin("PUT", other).status == 403
 
 
-def test_implied_roles_form_no_cycle_and_never_lead_to_admin(site: IdentitySite) -> None:
+def test_implied_roles_form_no_cycle_and_never_lead_to_admin(site: IdentityHarness) -> None:
     """403 for a role that implies itself, also round the corner, for admin, and from cloud to domain."""
     first, second = site.make("role", name="first"), site.make("role", name="second")
     third = site.make("role", name="third")
@@ -166,7 +168,7 @@ def test_implied_roles_form_no_cycle_and_never_lead_to_admin(site: IdentitySite)
 
 
 @pytest.mark.parametrize("place", ["projects/none", "domains/none"])
-def test_grants_on_what_is_not_there_are_404(site: IdentitySite, cast: Cast, place: str) -> None:
+def test_grants_on_what_is_not_there_are_404(site: IdentityHarness, cast: Cast, place: str) -> None:
     """And so are those to nobody, and of no role."""
     member = role_id(site, "member")
     assert site.admin("PUT", f"/v3/{place}/users/{cast.user['id']}/roles/{member}").status == 404
@@ -176,7 +178,7 @@ def test_grants_on_what_is_not_there_are_404(site: IdentitySite, cast: Cast, pla
     assert site.admin("PUT", f"{base}/users/{cast.user['id']}/roles/none").status == 404
 
 
-def test_a_domain_manager_grants_personas_within_the_domain(site: IdentitySite) -> None:
+def test_a_domain_manager_grants_personas_within_the_domain(site: IdentityHarness) -> None:
     """And neither admin nor anything outside."""
     domain = site.make("domain", name="managed")
     boss = site.make("user", name="boss", password=PASSWORD, domain_id=domain["id"])

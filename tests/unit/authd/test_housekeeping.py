@@ -5,10 +5,10 @@ from __future__ import annotations
 from authd import purge
 from authd.token import revocations
 from core.auth.identity_wire import REVOCATION_KEPT_US
-from tests.support.identity_harness import DEMO_PASSWORD, IdentitySite
+from tests.support.identity_harness import DEMO_PASSWORD, IdentityHarness
 
 
-def test_revocations_go_when_their_tokens_have_expired(fresh: IdentitySite) -> None:
+def test_revocations_go_when_their_tokens_have_expired(fresh: IdentityHarness) -> None:
     """A day later; one that was made since then still counts."""
     headers = {"X-Subject-Token": fresh.token("demo")}
     assert fresh.admin("DELETE", "/v3/auth/tokens", headers=headers).status == 204

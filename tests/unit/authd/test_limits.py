@@ -11,29 +11,29 @@ from authd import settings
 from authd.resource import limit_models
 from core.api.fault import Fault
 from core.errors import Corrupt
-from tests.support.identity_harness import IdentitySite, Reply
+from tests.support.identity_harness import IdentityHarness, Reply
 
 
-def service_id(site: IdentitySite) -> str:
+def service_id(site: IdentityHarness) -> str:
     """Id of the object store."""
     found = site.admin("GET", "/v3/services?type=object-store").body["services"]
     return str(found[0]["id"])
 
 
-def register(site: IdentitySite, name: str, **attributes: Any) -> Reply:
+def register(site: IdentityHarness, name: str, **attributes: Any) -> Reply:
     """Ask for a registered limit of ten."""
     given = {"service_id": service_id(site), "resource_name": name, "default_limit": 10}
     body = {"registered_limits": [{**given, **attributes}]}
     return site.admin("POST", "/v3/registered_limits", body)
 
 
-def limit(site: IdentitySite, name: str, value: int, **owner: str) -> Reply:
+def limit(site: IdentityHarness, name: str, value: int, **owner: str) -> Reply:
     """Ask for a limit."""
     given = {"service_id": service_id(site), "resource_name": name, "resource_limit": value}
     return site.admin("POST", "/v3/limits", {"limits": [{**given, **owner}]})
 
 
-def test_a_limit_needs_a_registered_one(site: IdentitySite) -> None:
+def test_a_limit_needs_a_registered_one(site: IdentityHarness) -> None:
     """Which then stays as it is while limits refer to it."""
     project = site.make("project", name="limited")
     assert limit(site, "volumes", 5, project_id=project["id"]).status == 403
@@ -56,7 +56,7 @@ def test_a_limit_needs_a_registered_one(site: IdentitySite) -> None:
     assert site.admin("GET", path).status == 404
 
 
-def test_bad_limits_are_refused_all_together(site: IdentitySite) -> None:
+def test_bad_limits_are_refused_all_together(site: IdentityHarness) -> None:
     """One bad limit in a list leaves none behind."""
     for attributes in (
         {"service_id": "none"},
@@ -81,7 +81,7 @@ def test_bad_limits_are_refused_all_together(site: IdentitySite) -> None:
     assert limit(site, "owned", 1, domain_id="default", project_id="x").status == 400
 
 
-def test_a_project_sees_its_own_limits(site: IdentitySite) -> None:
+def test_a_project_sees_its_own_limits(site: IdentityHarness) -> None:
     """And the model, and what is registered; it changes nothing."""
     register(site, "seen")
     mine = site.admin("GET", "/v3/projects?name=demo").body["projects"][0]["id"]
@@ -102,7 +102,7 @@ def test_the_strict_model_binds_projects_to_their_domain(tmp_path: Path) -> None
     """A project never has more than its domain, nor a domain less than a project of it."""
     (tmp_path / "policy").mkdir()
     (tmp_path / "policy" / settings.FILE).write_text('{"limit_model": "strict_two_level"}')
-    site = IdentitySite(tmp_path)
+    site = IdentityHarness(tmp_path)
     assert site.admin("GET", "/v3/limits/model").body["model"]["name"] == "strict_two_level"
     register(site, "ports")
     project = site.make("project", name="child")

@@ -12,22 +12,22 @@ import pytest
 
 from authd import settings
 from core.auth.service_token import MACHINE_ID, ServiceIdentity, on_behalf
-from tests.support.identity_harness import ADMIN_PROJECT, IdentitySite, Reply
+from tests.support.identity_harness import ADMIN_PROJECT, IdentityHarness, Reply
 
 DAY_S = 86_400
-Make = Callable[..., IdentitySite]
+Make = Callable[..., IdentityHarness]
 
 
 @pytest.fixture
 def make(tmp_path: Path) -> Iterator[Make]:
     """A site with settings of the test's own."""
-    made: list[IdentitySite] = []
+    made: list[IdentityHarness] = []
 
-    def build(**chosen: Any) -> IdentitySite:
+    def build(**chosen: Any) -> IdentityHarness:
         (tmp_path / "policy").mkdir()
         path = tmp_path / "policy" / settings.FILE
         path.write_bytes(msgspec.json.encode(chosen))
-        made.append(IdentitySite(tmp_path))
+        made.append(IdentityHarness(tmp_path))
         return made[0]
 
     yield build
@@ -35,7 +35,7 @@ def make(tmp_path: Path) -> Iterator[Make]:
         site.close()
 
 
-def change(site: IdentitySite, user: dict[str, Any], old: str, new: str) -> Reply:
+def change(site: IdentityHarness, user: dict[str, Any], old: str, new: str) -> Reply:
     """A user's own change of password."""
     body = {"user": {"original_password": old, "password": new}}
     return site.call("POST", f"/v3/users/{user['id']}/password", body)
@@ -205,7 +205,7 @@ def test_the_inactive_count_as_disabled(make: Make) -> None:
     assert site.login("u", "p").status == 201
     site.env.advance(31 * DAY_S)
     assert site.login("u", "p").status == 401
-    admin = IdentitySite.login(site, "admin", "admin-secret")
+    admin = IdentityHarness.login(site, "admin", "admin-secret")
     assert admin.status == 401
     free = {"user": {"enabled": True}}
 

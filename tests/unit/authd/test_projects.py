@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 
 
-def test_a_project_is_made_shown_changed_and_removed(site: IdentitySite) -> None:
+def test_a_project_is_made_shown_changed_and_removed(site: IdentityHarness) -> None:
     """With attributes of the client's own kept."""
     made = site.make("project", name="one", description="d", colour="blue")
     assert made["colour"] == "blue"
@@ -17,7 +17,7 @@ def test_a_project_is_made_shown_changed_and_removed(site: IdentitySite) -> None
     assert site.admin("GET", path).status == 404
 
 
-def test_names_are_unique_in_a_domain_only(site: IdentitySite) -> None:
+def test_names_are_unique_in_a_domain_only(site: IdentityHarness) -> None:
     """409 twice in one domain, fine in another."""
     site.make("project", name="twice")
     assert site.admin("POST", "/v3/projects", {"project": {"name": "twice"}}).status == 409
@@ -25,7 +25,7 @@ def test_names_are_unique_in_a_domain_only(site: IdentitySite) -> None:
     site.make("project", name="twice", domain_id=domain["id"])
 
 
-def test_trees_are_five_deep_and_agree_about_being_enabled(site: IdentitySite) -> None:
+def test_trees_are_five_deep_and_agree_about_being_enabled(site: IdentityHarness) -> None:
     """403 for the sixth level, and for disabling above what is enabled."""
     line = [site.make("project", name="l1")]
     for level in range(2, 6):
@@ -39,7 +39,7 @@ def test_trees_are_five_deep_and_agree_about_being_enabled(site: IdentitySite) -
     assert list(shown) == [line[1]["id"]]
 
 
-def test_bad_bodies_are_400_in_openstacks_form(site: IdentitySite) -> None:
+def test_bad_bodies_are_400_in_openstacks_form(site: IdentityHarness) -> None:
     """Strings for booleans, names too long or empty, unknown domains."""
     for project in (
         {"name": "x", "enabled": "true"},
@@ -58,7 +58,7 @@ def test_bad_bodies_are_400_in_openstacks_form(site: IdentitySite) -> None:
     assert site.admin("POST", "/v3/projects", unknown).status == 404
 
 
-def test_a_member_may_look_at_their_own_project_only(site: IdentitySite) -> None:
+def test_a_member_may_look_at_their_own_project_only(site: IdentityHarness) -> None:
     """403 for others' projects, for lists and for changes."""
     other = site.make("project", name="secret")
     assert site.demo("GET", f"/v3/projects/{other['id']}").status == 403
@@ -67,7 +67,7 @@ def test_a_member_may_look_at_their_own_project_only(site: IdentitySite) -> None
     assert site.call("GET", "/v3/projects").status == 401
 
 
-def test_lists_filter_and_page(site: IdentitySite) -> None:
+def test_lists_filter_and_page(site: IdentityHarness) -> None:
     """Exact filters, comparators, limit and marker with links that lead on."""
     domain = site.make("domain", name="pages")
     names = [f"page-{number}" for number in range(5)]
@@ -89,7 +89,7 @@ def test_lists_filter_and_page(site: IdentitySite) -> None:
     assert site.admin("GET", f"{base}&limit=x").status == 400
 
 
-def test_an_immutable_project_neither_changes_nor_goes(site: IdentitySite) -> None:
+def test_an_immutable_project_neither_changes_nor_goes(site: IdentityHarness) -> None:
     """Until the option is lifted."""
     made = site.make("project", name="rock", options={"immutable": True})
     path = f"/v3/projects/{made['id']}"

@@ -6,7 +6,7 @@ import pytest
 
 from authd.rules import RULES
 from core.api.route import OWN, PUBLIC
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 
 # Operations that need no token, each for a reason of its own: discovery, log-in, a password changed with the old one.
 OPEN = {
@@ -20,7 +20,7 @@ OPEN = {
 }
 
 
-def test_every_route_has_a_rule_that_exists(site: IdentitySite) -> None:
+def test_every_route_has_a_rule_that_exists(site: IdentityHarness) -> None:
     """Public ones are named here one by one."""
     known = {rule.name for rule in RULES}
     for route in site.app.table.routes:
@@ -30,7 +30,7 @@ def test_every_route_has_a_rule_that_exists(site: IdentitySite) -> None:
             assert route.rule in known, route
 
 
-def test_no_route_answers_without_a_token(site: IdentitySite) -> None:
+def test_no_route_answers_without_a_token(site: IdentityHarness) -> None:
     """401 for every operation that is not public, whatever is in the path."""
     for route in site.app.table.routes:
         if route.rule == PUBLIC:
@@ -40,7 +40,7 @@ def test_no_route_answers_without_a_token(site: IdentitySite) -> None:
         assert site.call(route.method, path, token="gAAAA").status == 401, route
 
 
-def test_unknown_paths_and_methods_are_told_apart(site: IdentitySite) -> None:
+def test_unknown_paths_and_methods_are_told_apart(site: IdentityHarness) -> None:
     """404, and 405 with what is allowed."""
     assert site.admin("GET", "/v3/nothing").status == 404
     reply = site.admin("PUT", "/v3/projects")
@@ -49,14 +49,14 @@ def test_unknown_paths_and_methods_are_told_apart(site: IdentitySite) -> None:
 
 
 @pytest.mark.parametrize("raw", [b"", b"[]", b"{", b'{"project": 1}', b"\xff", b"[" * 100_000])
-def test_bodies_that_are_not_the_object_wanted_are_400(site: IdentitySite, raw: bytes) -> None:
+def test_bodies_that_are_not_the_object_wanted_are_400(site: IdentityHarness, raw: bytes) -> None:
     """Whatever they are instead."""
     assert site.admin("POST", "/v3/projects", raw=raw).status == 400
 
 
 @pytest.mark.parametrize("kind", ["projects", "users", "groups", "domains", "credentials"])
 def test_what_is_not_there_is_told_only_to_those_who_may_see_it(
-    site: IdentitySite, kind: str
+    site: IdentityHarness, kind: str
 ) -> None:
     """404 for administrators; 403 for others, as for what is there: ids cannot be probed."""
     for method in ("GET", "DELETE"):

@@ -14,13 +14,15 @@ from botocore.auth import SigV4Auth, SigV4QueryAuth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 
 HOST = "ec2.cloud.test:8773"
 ACCESS, SECRET = "ROOT" * 5, "root-secret"
 
 
-def signed_v4(site: IdentitySite, *, service: str = "ec2", query: bool = False) -> dict[str, Any]:
+def signed_v4(
+    site: IdentityHarness, *, service: str = "ec2", query: bool = False
+) -> dict[str, Any]:
     """A request as botocore signs it, described as a front would."""
     del site
     request = AWSRequest("GET", f"http://{HOST}/", params={"Action": "DescribeInstances"})
@@ -75,7 +77,7 @@ def signed_v2() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("query", [False, True])
-def test_a_version_4_signature_is_known(site: IdentitySite, query: bool) -> None:
+def test_a_version_4_signature_is_known(site: IdentityHarness, query: bool) -> None:
     """In the header or in the query."""
     body = {"ec2Credentials": signed_v4(site, query=query)}
     reply = site.admin("POST", "/v3/ec2tokens", body)
@@ -85,12 +87,12 @@ def test_a_version_4_signature_is_known(site: IdentitySite, query: bool) -> None
     assert site.call("GET", "/v3/auth/catalog", token=token).status == 200
 
 
-def test_a_version_2_signature_is_known(site: IdentitySite) -> None:
+def test_a_version_2_signature_is_known(site: IdentityHarness) -> None:
     """With SHA-256."""
     assert site.admin("POST", "/v3/ec2tokens", {"ec2Credentials": signed_v2()}).status == 200
 
 
-def test_only_services_may_ask(site: IdentitySite) -> None:
+def test_only_services_may_ask(site: IdentityHarness) -> None:
     """CVE-2025-65073: 401 without a token, 403 for users."""
     for path in ("/v3/ec2tokens", "/v3/s3tokens"):
         body = {"ec2Credentials": signed_v4(site)}
@@ -98,7 +100,7 @@ def test_only_services_may_ask(site: IdentitySite) -> None:
         assert site.demo("POST", "/v3/ec2tokens", body).status == 403
 
 
-def test_anything_changed_is_401(site: IdentitySite) -> None:
+def test_anything_changed_is_401(site: IdentityHarness) -> None:
     """Path, verb, host, parameters, age, key."""
     good = signed_v4(site)
     for change in (
@@ -115,14 +117,14 @@ def test_anything_changed_is_401(site: IdentitySite) -> None:
         assert site.admin("POST", "/v3/ec2tokens", body).status == 401, change
 
 
-def test_a_signature_for_s3_opens_nothing_else(site: IdentitySite) -> None:
+def test_a_signature_for_s3_opens_nothing_else(site: IdentityHarness) -> None:
     """A presigned URL is not a token, and does not become one."""
     for query in (False, True):
         body = {"ec2Credentials": signed_v4(site, service="s3", query=query)}
         assert site.admin("POST", "/v3/ec2tokens", body).status == 401
 
 
-def test_s3_signatures_are_verified_and_buy_no_token(site: IdentitySite) -> None:
+def test_s3_signatures_are_verified_and_buy_no_token(site: IdentityHarness) -> None:
     """Version 2 and version 4 strings to sign."""
     plain = b"GET\n\n\nSun, 22 Nov 2026 12:00:00 GMT\n/bucket/key"
     one = base64.b64encode(hmac.digest(SECRET.encode(), plain, "sha1")).decode()
@@ -145,7 +147,7 @@ def test_s3_signatures_are_verified_and_buy_no_token(site: IdentitySite) -> None
         assert site.admin("POST", "/v3/s3tokens", {"credentials": wrong}).status == 401
 
 
-def test_what_a_signature_buys_cannot_be_rescoped(site: IdentitySite) -> None:
+def test_what_a_signature_buys_cannot_be_rescoped(site: IdentityHarness) -> None:
     """An EC2 key is for one project; it must not become the whole system."""
     reply = site.admin("POST", "/v3/ec2tokens", {"ec2Credentials": signed_v4(site)})
     token = reply.headers["x-subject-token"]

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from authd.resource import tags
-from tests.support.identity_harness import IdentitySite
+from tests.support.identity_harness import IdentityHarness
 
 
-def test_tags_come_and_go_one_by_one_or_all_together(site: IdentitySite) -> None:
+def test_tags_come_and_go_one_by_one_or_all_together(site: IdentityHarness) -> None:
     """With the project, on their own, and again with the project."""
     made = site.make("project", name="tagged", tags=["b", "a"])
     assert made["tags"] == ["a", "b"]
@@ -24,7 +24,7 @@ def test_tags_come_and_go_one_by_one_or_all_together(site: IdentitySite) -> None
     assert site.demo("PUT", f"{path}/tags/z").status == 403
 
 
-def test_bad_tags_are_400(site: IdentitySite) -> None:
+def test_bad_tags_are_400(site: IdentityHarness) -> None:
     """Commas, slashes, too long, too many, twice, not a word at all."""
     made = site.make("project", name="untagged", tags=[f"t{n}" for n in range(80)])
     path = f"/v3/projects/{made['id']}/tags"
@@ -34,7 +34,7 @@ def test_bad_tags_are_400(site: IdentitySite) -> None:
     assert site.admin("PUT", f"{path}/a%2Cb").status == 400
 
 
-def test_lists_are_filtered_by_tags(site: IdentitySite) -> None:
+def test_lists_are_filtered_by_tags(site: IdentityHarness) -> None:
     """All of, any of, not all of, none of."""
     domain = site.make("domain", name="tags")
     for name, held in (("ab", ["a", "b"]), ("a", ["a"]), ("none", [])):
@@ -51,7 +51,7 @@ def test_lists_are_filtered_by_tags(site: IdentitySite) -> None:
     assert tags.fits(["a"], {"tags": "a", "not-tags": "b"})
 
 
-def test_an_immutable_project_keeps_its_tags(site: IdentitySite) -> None:
+def test_an_immutable_project_keeps_its_tags(site: IdentityHarness) -> None:
     """403 for each way of changing them."""
     made = site.make("project", name="stone", tags=["a"], options={"immutable": True})
     path = f"/v3/projects/{made['id']}/tags"

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.identity_harness import IdentitySite, Reply
+from tests.support.identity_harness import IdentityHarness, Reply
 
 PASSWORD = "a-password"
 
@@ -15,7 +15,7 @@ PASSWORD = "a-password"
 class Parties:
     """A trustor with roles in a project, a trustee and a third."""
 
-    def __init__(self, site: IdentitySite, name: str) -> None:
+    def __init__(self, site: IdentityHarness, name: str) -> None:
         self.site = site
         self.name = name
         self.project: dict[str, Any] = site.make("project", name=name)
@@ -57,7 +57,7 @@ NUMBERS = itertools.count()
 
 
 @pytest.fixture
-def parties(site: IdentitySite) -> Parties:
+def parties(site: IdentityHarness) -> Parties:
     """New ones for each test."""
     return Parties(site, f"case-{next(NUMBERS)}")
 
@@ -193,7 +193,7 @@ def test_an_application_credential_makes_no_trusts(parties: Parties) -> None:
     assert parties.lend(reply.headers["x-subject-token"]).status == 403
 
 
-def test_what_was_lent_ends_with_the_lenders_domain(site: IdentitySite) -> None:
+def test_what_was_lent_ends_with_the_lenders_domain(site: IdentityHarness) -> None:
     """Also when trustee and project are of another domain, and the trustee acts as themselves."""
     domain = site.make("domain", name="lenders")
     project = site.make("project", name="neutral")
@@ -232,7 +232,7 @@ def test_what_was_lent_ends_with_the_lenders_domain(site: IdentitySite) -> None:
     ],
 )
 def test_who_is_shut_out_does_not_stay_as_somebody_else(
-    site: IdentitySite, method: str, path: str, body: Any
+    site: IdentityHarness, method: str, path: str, body: Any
 ) -> None:
     """A trust with impersonation makes tokens of its trustor: they end with the trustee's other sessions all the same."""
     parties = Parties(site, f"party-{next(NUMBERS)}")

@@ -7,16 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from tests.support.block_harness import BlockSite
+from tests.support.block_harness import BlockStorageHarness
 from tests.support.databases import USUAL
 
 
 @pytest.fixture(params=USUAL)
-def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[BlockSite]:
+def site(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[BlockStorageHarness]:
     """A service with empty tables, on SQLite and again on PostgreSQL."""
     url = ""
     if request.param == "postgresql":
         url = request.getfixturevalue("postgres").new_database()
-    made = BlockSite(tmp_path, url)
+    made = BlockStorageHarness(tmp_path, url)
     yield made
     made.close()

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.block_harness import BlockSite
+from tests.support.block_harness import BlockStorageHarness
 
 INSTANCE = "11111111-1111-4111-8111-111111111111"
 CONNECTOR = {"host": "compute1", "mountpoint": "/dev/vdb"}
 
 
-def attach(site: BlockSite, volume: str, **more: object) -> dict:
+def attach(site: BlockStorageHarness, volume: str, **more: object) -> dict:
     """An attachment of a volume, reserved."""
     given = {"volume_uuid": volume, "instance_uuid": INSTANCE, **more}
     reply = site.call("POST", "/attachments", {"attachment": given})
@@ -19,12 +19,12 @@ def attach(site: BlockSite, volume: str, **more: object) -> dict:
     return found
 
 
-def status(site: BlockSite, volume: str) -> str:
+def status(site: BlockStorageHarness, volume: str) -> str:
     """Of a volume."""
     return site.status("volume", volume)
 
 
-def test_an_attachment_from_reservation_to_end(site: BlockSite) -> None:
+def test_an_attachment_from_reservation_to_end(site: BlockStorageHarness) -> None:
     """Reserved, connected, complete, deleted; the volume's status goes with it."""
     volume = site.make("volume", size=1)["id"]
     one = attach(site, volume)
@@ -47,7 +47,7 @@ def test_an_attachment_from_reservation_to_end(site: BlockSite) -> None:
     assert site.exports.open_ones == {}
 
 
-def test_a_second_attachment_needs_a_type_that_allows_it(site: BlockSite) -> None:
+def test_a_second_attachment_needs_a_type_that_allows_it(site: BlockStorageHarness) -> None:
     """400 for others; with it, both are open and the volume is free after the last."""
     plain = site.make("volume", size=1)["id"]
     attach(site, plain)
@@ -68,7 +68,7 @@ def test_a_second_attachment_needs_a_type_that_allows_it(site: BlockSite) -> Non
     assert status(site, shared) == "available"
 
 
-def test_what_an_instance_uses_is_not_taken_from_it(site: BlockSite) -> None:
+def test_what_an_instance_uses_is_not_taken_from_it(site: BlockStorageHarness) -> None:
     """CVE-2023-2088: the owner may not delete a complete attachment behind the compute service's back."""
     volume = site.make("volume", size=1)["id"]
     one = attach(site, volume, connector=CONNECTOR)
@@ -78,7 +78,7 @@ def test_what_an_instance_uses_is_not_taken_from_it(site: BlockSite) -> None:
     assert site.admin("DELETE", f"/attachments/{one['id']}").status == 200
 
 
-def test_a_server_that_compute_does_not_know_holds_nothing(site: BlockSite) -> None:
+def test_a_server_that_compute_does_not_know_holds_nothing(site: BlockStorageHarness) -> None:
     """Its volume is let go by the old action."""
     volume = site.make("volume", size=1)["id"]
     action = f"/volumes/{volume}/action"
@@ -88,7 +88,7 @@ def test_a_server_that_compute_does_not_know_holds_nothing(site: BlockSite) -> N
     assert status(site, volume) == "available"
 
 
-def test_a_reservation_that_nobody_completes_is_given_up(site: BlockSite) -> None:
+def test_a_reservation_that_nobody_completes_is_given_up(site: BlockStorageHarness) -> None:
     """After a day; the export that was opened for it is closed."""
     volume = site.make("volume", size=1)["id"]
     one = attach(site, volume, connector=CONNECTOR)
@@ -100,7 +100,7 @@ def test_a_reservation_that_nobody_completes_is_given_up(site: BlockSite) -> Non
     assert site.call("GET", f"/attachments/{one['id']}").status == 404
 
 
-def test_a_second_reservation_is_given_up_as_well(site: BlockSite) -> None:
+def test_a_second_reservation_is_given_up_as_well(site: BlockStorageHarness) -> None:
     """Of a volume that others use, who keep it."""
     kind = {"name": "shared", "extra_specs": {"multiattach": "<is> True"}}
     site.admin("POST", "/types", {"volume_type": kind})
@@ -114,7 +114,7 @@ def test_a_second_reservation_is_given_up_as_well(site: BlockSite) -> None:
     assert ([one["id"] for one in left], status(site, volume)) == ([used], "in-use")
 
 
-def test_a_daemon_that_does_not_answer_leaves_nothing_behind(site: BlockSite) -> None:
+def test_a_daemon_that_does_not_answer_leaves_nothing_behind(site: BlockStorageHarness) -> None:
     """503, and the volume is free as soon as it is back."""
     volume = site.make("volume", size=1)["id"]
     site.exports.down = True
@@ -127,7 +127,7 @@ def test_a_daemon_that_does_not_answer_leaves_nothing_behind(site: BlockSite) ->
     assert site.call("GET", "/attachments").body["attachments"] == []
 
 
-def test_who_is_not_told_the_way_may_leave_a_volume_to_others(site: BlockSite) -> None:
+def test_who_is_not_told_the_way_may_leave_a_volume_to_others(site: BlockStorageHarness) -> None:
     """The old way, while the daemon is away: reserved, not initialised, and not reserved any more."""
     volume = site.make("volume", size=1)["id"]
     action = f"/volumes/{volume}/action"
@@ -139,7 +139,7 @@ def test_who_is_not_told_the_way_may_leave_a_volume_to_others(site: BlockSite) -
     assert status(site, volume) == "available"
 
 
-def test_the_old_way_ends_in_the_same(site: BlockSite) -> None:
+def test_the_old_way_ends_in_the_same(site: BlockStorageHarness) -> None:
     """reserve, initialise, attach, begin to detach, terminate, detach."""
     volume = site.make("volume", size=1)["id"]
     action = f"/volumes/{volume}/action"
@@ -165,7 +165,7 @@ def test_the_old_way_ends_in_the_same(site: BlockSite) -> None:
     assert site.exports.open_ones == {}
 
 
-def test_read_only_volumes_are_attached_read_only(site: BlockSite) -> None:
+def test_read_only_volumes_are_attached_read_only(site: BlockStorageHarness) -> None:
     """Writing is refused, reading is not; the export refuses writes too."""
     volume = site.make("volume", size=1)["id"]
     readonly = {"os-update_readonly_flag": {"readonly": True}}
@@ -189,12 +189,12 @@ def test_read_only_volumes_are_attached_read_only(site: BlockSite) -> None:
         {"volume_uuid": INSTANCE, "connector": {"host": 7}},
     ],
 )
-def test_what_makes_no_attachment_is_400(site: BlockSite, given: object) -> None:
+def test_what_makes_no_attachment_is_400(site: BlockStorageHarness, given: object) -> None:
     """Each by its shape."""
     assert site.call("POST", "/attachments", {"attachment": given}).status == 400
 
 
-def test_limits_reach_the_export(site: BlockSite) -> None:
+def test_limits_reach_the_export(site: BlockStorageHarness) -> None:
     """QoS specs of the type, also those that grow with the size."""
     kind = site.admin("POST", "/types", {"volume_type": {"name": "slow"}}).body["volume_type"]["id"]
     specs = {
@@ -212,7 +212,7 @@ def test_limits_reach_the_export(site: BlockSite) -> None:
     assert (limits.total_iops, limits.read_iops) == (50, 6)
 
 
-def test_who_needs_no_way_to_a_volume_completes_its_reservation(site: BlockSite) -> None:
+def test_who_needs_no_way_to_a_volume_completes_its_reservation(site: BlockStorageHarness) -> None:
     """As in Cinder: it is in use from then on, whether or not anybody was told how to reach it."""
     volume = site.make("volume", size=1)["id"]
     one = attach(site, volume)

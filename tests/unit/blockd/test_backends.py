@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from tests.support.block_harness import PROJECTS, BlockSite
+from tests.support.block_harness import PROJECTS, BlockStorageHarness
 
 
-def test_services_are_listed_and_switched(site: BlockSite) -> None:
+def test_services_are_listed_and_switched(site: BlockStorageHarness) -> None:
     """With the reason; a service that is not there is 404, a body without a name 400."""
     rows = site.admin("GET", "/os-services").body["services"]
     assert {row["binary"] for row in rows} == {"cinder-volume", "cinder-scheduler", "cinder-backup"}
@@ -22,7 +22,7 @@ def test_services_are_listed_and_switched(site: BlockSite) -> None:
     assert site.call("GET", "/os-services").status == 403
 
 
-def test_what_is_disabled_begins_nothing(site: BlockSite) -> None:
+def test_what_is_disabled_begins_nothing(site: BlockStorageHarness) -> None:
     """New volumes end in error and say why, backups are refused; what is there is used as before."""
     volume = site.make("volume", size=1)["id"]
     host = {"host": "node1@ringstack"}
@@ -47,7 +47,7 @@ def test_what_is_disabled_begins_nothing(site: BlockSite) -> None:
     assert site.call("POST", "/backups", asked).status == 202
 
 
-def test_hosts_tell_what_each_project_holds(site: BlockSite) -> None:
+def test_hosts_tell_what_each_project_holds(site: BlockStorageHarness) -> None:
     """Totals first."""
     site.make("volume", size=3)
     rows = site.admin("GET", "/os-hosts/node1@ringstack").body["host"]
@@ -56,7 +56,7 @@ def test_hosts_tell_what_each_project_holds(site: BlockSite) -> None:
     assert site.admin("GET", "/os-hosts/moon").status == 404
 
 
-def test_pools_capabilities_and_zones(site: BlockSite) -> None:
+def test_pools_capabilities_and_zones(site: BlockStorageHarness) -> None:
     """One of each."""
     pools = site.admin("GET", "/scheduler-stats/get_pools?detail=true").body["pools"]
     assert [pool["name"] for pool in pools] == ["node1@ringstack#ringstack"]

@@ -9,24 +9,24 @@ import pytest
 
 from blockd.db import backups, job_queue
 from core.sql import rows
-from tests.support.block_harness import BlockSite
+from tests.support.block_harness import BlockStorageHarness
 
 CHUNK = 4 << 20
 
 
-def backup(site: BlockSite, volume: str, **more: object) -> dict:
+def backup(site: BlockStorageHarness, volume: str, **more: object) -> dict:
     """A backup, filled."""
     return site.make("backup", volume_id=volume, **more)
 
 
-def restore(site: BlockSite, name: str, **given: object) -> str:
+def restore(site: BlockStorageHarness, name: str, **given: object) -> str:
     """Into a volume, whose id is returned."""
     reply = site.call("POST", f"/backups/{name}/restore", {"restore": given})
     assert reply.status == 202, reply
     return str(reply.body["restore"]["volume_id"])
 
 
-def test_a_backup_holds_only_what_holds_data(site: BlockSite) -> None:
+def test_a_backup_holds_only_what_holds_data(site: BlockStorageHarness) -> None:
     """One object for each chunk with data, and the manifest."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"first")
@@ -37,7 +37,7 @@ def test_a_backup_holds_only_what_holds_data(site: BlockSite) -> None:
     assert site.status("volume", volume) == "available"
 
 
-def test_an_increment_stores_only_what_changed(site: BlockSite) -> None:
+def test_an_increment_stores_only_what_changed(site: BlockStorageHarness) -> None:
     """And restores as a whole; its parent cannot go before it."""
     volume = site.make("volume", size=1)["id"]
     for at in range(5):
@@ -59,7 +59,9 @@ def test_an_increment_stores_only_what_changed(site: BlockSite) -> None:
     assert site.run(site.volumes.describe(volume)).snapshots == ()
 
 
-def test_an_increment_without_its_parents_position_compares_digests(site: BlockSite) -> None:
+def test_an_increment_without_its_parents_position_compares_digests(
+    site: BlockStorageHarness,
+) -> None:
     """When the position is gone, the volume is read, and still only what changed is stored."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"same")
@@ -75,7 +77,9 @@ def test_an_increment_without_its_parents_position_compares_digests(site: BlockS
     assert site.read(target, CHUNK, 7) == bytes(7)
 
 
-def test_an_increment_may_be_of_a_snapshot_from_before_the_volume_grew(site: BlockSite) -> None:
+def test_an_increment_may_be_of_a_snapshot_from_before_the_volume_grew(
+    site: BlockStorageHarness,
+) -> None:
     """It restores as what the snapshot was: what its parent has beyond that is no part of it."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"old")
@@ -90,7 +94,7 @@ def test_an_increment_may_be_of_a_snapshot_from_before_the_volume_grew(site: Blo
     assert site.read(target, 0, 3) == b"old"
 
 
-def test_restoring_over_a_volume_leaves_nothing_of_it(site: BlockSite) -> None:
+def test_restoring_over_a_volume_leaves_nothing_of_it(site: BlockStorageHarness) -> None:
     """What the backup does not hold becomes zeros; too small a volume is refused."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, CHUNK, b"kept")
@@ -108,7 +112,7 @@ def test_restoring_over_a_volume_leaves_nothing_of_it(site: BlockSite) -> None:
 
 
 @pytest.mark.parametrize("harm", ["flip", "lose", "manifest"])
-def test_a_damaged_backup_is_never_restored(site: BlockSite, harm: str) -> None:
+def test_a_damaged_backup_is_never_restored(site: BlockStorageHarness, harm: str) -> None:
     """The volume is in error, with a message; no wrong byte counts as restored."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"precious")
@@ -130,7 +134,9 @@ def test_a_damaged_backup_is_never_restored(site: BlockSite, harm: str) -> None:
 
 
 @pytest.mark.parametrize("harm", ["flip", "lose"])
-def test_a_restore_that_fails_leaves_what_the_volume_had(site: BlockSite, harm: str) -> None:
+def test_a_restore_that_fails_leaves_what_the_volume_had(
+    site: BlockStorageHarness, harm: str
+) -> None:
     """Its last chunk is damaged: what the first replaced is back, and what was zeroed. No position is left, then or when all goes well."""
     volume = site.make("volume", size=1)["id"]
     for at in (0, 1):
@@ -158,7 +164,7 @@ def test_a_restore_that_fails_leaves_what_the_volume_had(site: BlockSite, harm: 
     ]
 
 
-def test_a_volume_may_be_made_of_a_backup(site: BlockSite) -> None:
+def test_a_volume_may_be_made_of_a_backup(site: BlockStorageHarness) -> None:
     """From version 3.47 on."""
     volume = site.make("volume", size=1, metadata={"kind": "garden"})["id"]
     site.call("POST", f"/volumes/{volume}/action", {"os-set_bootable": {"bootable": True}})
@@ -170,7 +176,7 @@ def test_a_volume_may_be_made_of_a_backup(site: BlockSite) -> None:
     assert grown["size"] == 2
 
 
-def test_a_record_moves_to_another_service(site: BlockSite) -> None:
+def test_a_record_moves_to_another_service(site: BlockStorageHarness) -> None:
     """Exported and imported under another id, it restores; nonsense is refused."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"moved")
@@ -191,7 +197,7 @@ def test_a_record_moves_to_another_service(site: BlockSite) -> None:
         assert reply.status == 400
 
 
-def test_a_backup_that_was_never_filled_leaves_no_objects(site: BlockSite) -> None:
+def test_a_backup_that_was_never_filled_leaves_no_objects(site: BlockStorageHarness) -> None:
     """What was stored before the attempt was given up goes with it."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"one")
@@ -204,7 +210,7 @@ def test_a_backup_that_was_never_filled_leaves_no_objects(site: BlockSite) -> No
     assert site.chunks.objects == {}
 
 
-def test_increments_need_something_to_build_on(site: BlockSite) -> None:
+def test_increments_need_something_to_build_on(site: BlockStorageHarness) -> None:
     """And backups a volume that is free or a word that says otherwise."""
     volume = site.make("volume", size=1)["id"]
     given = {"backup": {"volume_id": volume, "incremental": True}}
@@ -218,7 +224,9 @@ def test_increments_need_something_to_build_on(site: BlockSite) -> None:
     assert site.status("volume", volume) == "in-use"
 
 
-def test_a_backup_that_is_removed_too_soon_leaves_all_else_as_it_was(site: BlockSite) -> None:
+def test_a_backup_that_is_removed_too_soon_leaves_all_else_as_it_was(
+    site: BlockStorageHarness,
+) -> None:
     """By force: the volume that was read, or was to be written, does not stay between two states."""
     volume = site.make("volume", size=1)["id"]
     made = backup(site, volume)["id"]
@@ -244,7 +252,7 @@ def test_a_backup_that_is_removed_too_soon_leaves_all_else_as_it_was(site: Block
     assert site.chunks.objects == {}
 
 
-def test_objects_stay_as_long_as_a_backup_needs_them(site: BlockSite) -> None:
+def test_objects_stay_as_long_as_a_backup_needs_them(site: BlockStorageHarness) -> None:
     """A record that was imported under another id has them too, and so do increments of either."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"old")
@@ -264,7 +272,7 @@ def test_objects_stay_as_long_as_a_backup_needs_them(site: BlockSite) -> None:
     assert (site.read(target, 0, 3), site.read(target, CHUNK, 3)) == (b"old", b"new")
 
 
-def test_records_may_be_imported_in_any_order(site: BlockSite) -> None:
+def test_records_may_be_imported_in_any_order(site: BlockStorageHarness) -> None:
     """After the database was lost: a backup that others build on stays, also when it came after them."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"old")

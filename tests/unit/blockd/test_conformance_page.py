@@ -8,7 +8,7 @@ from pathlib import Path
 from core.api.action import Action, Actions
 from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
-from tests.support.block_harness import BlockSite
+from tests.support.block_harness import BlockStorageHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-block.md"
 ROW = re.compile(
@@ -23,7 +23,7 @@ def row_of(route: Route | Action, operation: str) -> tuple[str, str, str]:
     return operation, since, GUARDS.get(route.rule, f"`{route.rule}`")
 
 
-def served(site: BlockSite) -> list[tuple[str, str, str]]:
+def served(site: BlockStorageHarness) -> list[tuple[str, str, str]]:
     """Every operation once, actions by their names."""
     found = []
     for route in site.app.table.routes:
@@ -38,7 +38,7 @@ def served(site: BlockSite) -> list[tuple[str, str, str]]:
     return sorted(found)
 
 
-def test_the_page_lists_every_operation_and_no_other(site: BlockSite) -> None:
+def test_the_page_lists_every_operation_and_no_other(site: BlockStorageHarness) -> None:
     """Compared with the routing table itself."""
     page = PAGE.read_text()
     listed = [(row["operation"], row["since"], row["rule"]) for row in ROW.finditer(page)]

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 from blockd.db import snapshots
 from core.sql import rows
-from tests.support.block_harness import BlockSite
+from tests.support.block_harness import BlockStorageHarness
 
 UNMANAGE = {"os-unmanage": None}
 
 
-def test_force_must_be_a_boolean(site: BlockSite) -> None:
+def test_force_must_be_a_boolean(site: BlockStorageHarness) -> None:
     volume = site.make("volume", size=1)["id"]
     assert site.admin("DELETE", f"/volumes/{volume}?force=perhaps").status == 400
     assert site.status("volume", volume) == "available"
 
 
-def test_only_an_administrator_cascades_to_snapshots_of_another_project(site: BlockSite) -> None:
+def test_only_an_administrator_cascades_to_snapshots_of_another_project(
+    site: BlockStorageHarness,
+) -> None:
     volume = site.make("volume", size=1)["id"]
     snapshot = site.make("snapshot", volume_id=volume)["id"]
 
@@ -28,7 +30,7 @@ def test_only_an_administrator_cascades_to_snapshots_of_another_project(site: Bl
     assert site.admin("DELETE", f"/volumes/{volume}?cascade=true").status == 202
 
 
-def test_group_members_and_migrating_volumes_cannot_be_unmanaged(site: BlockSite) -> None:
+def test_group_members_and_migrating_volumes_cannot_be_unmanaged(site: BlockStorageHarness) -> None:
     volume = site.make("volume", size=1)
     kind = site.admin("POST", "/group_types", {"group_type": {"name": "g"}}).body["group_type"]
     given = {"group_type": kind["id"], "volume_types": [volume["volume_type"]]}

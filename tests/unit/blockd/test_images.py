@@ -10,21 +10,21 @@ import pytest
 from blockd.operations.create_volume import root_snapshot
 from core.errors import NotFound
 from imaged.image_api import Image
-from tests.support.block_harness import BlockSite
+from tests.support.block_harness import BlockStorageHarness
 
 GIB = 1 << 30
 BYTES = b"bootable"
 
 
 @pytest.fixture
-def image(site: BlockSite) -> str:
+def image(site: BlockStorageHarness) -> str:
     """An active image of a disk of 2 GiB."""
     about = {"name": "linux", "size": 2 * GIB, "min_disk": 1, "properties": {"os_distro": "minix"}}
     return site.images.add(BYTES, **about)
 
 
 @pytest.mark.parametrize("reference", ["{}", "linux", "http://cloud.test/v2/images/{}"])
-def test_a_volume_begins_as_an_image(site: BlockSite, image: str, reference: str) -> None:
+def test_a_volume_begins_as_an_image(site: BlockStorageHarness, image: str, reference: str) -> None:
     """By id, unique name or address; bootable, at least as large, with the image's properties."""
     named = reference.format(image)
     row = site.make("volume", imageRef=named, size=3)
@@ -40,7 +40,7 @@ def test_a_volume_begins_as_an_image(site: BlockSite, image: str, reference: str
     assert site.call("POST", "/volumes", small).status == 400
 
 
-def test_an_image_of_a_server_on_volumes_stands_for_its_snapshot(site: BlockSite) -> None:
+def test_an_image_of_a_server_on_volumes_stands_for_its_snapshot(site: BlockStorageHarness) -> None:
     """It has no bytes of its own, and tells by a property, which may as well be anybody's."""
     volume = site.make("volume", size=1)
     site.write(volume["id"], 0, b"root")
@@ -57,7 +57,7 @@ def test_an_image_of_a_server_on_volumes_stands_for_its_snapshot(site: BlockSite
         )
 
 
-def test_an_image_that_cannot_be_used_is_refused(site: BlockSite, image: str) -> None:
+def test_an_image_that_cannot_be_used_is_refused(site: BlockStorageHarness, image: str) -> None:
     """Unknown, ambiguous or not active."""
     for _ in range(2):
         site.images.add(BYTES, name="twice")
@@ -67,7 +67,9 @@ def test_an_image_that_cannot_be_used_is_refused(site: BlockSite, image: str) ->
         assert site.call("POST", "/volumes", body).status == status, reference
 
 
-def test_an_encrypted_volume_of_a_plain_image_is_encrypted(site: BlockSite, image: str) -> None:
+def test_an_encrypted_volume_of_a_plain_image_is_encrypted(
+    site: BlockStorageHarness, image: str
+) -> None:
     """The bytes are the same, in a volume with a key of its own."""
     kind = site.admin("POST", "/types", {"volume_type": {"name": "sealed"}}).body["volume_type"]
     given = {"provider": "luks", "control_location": "back-end", "cipher": "aes-xts-plain64"}
@@ -81,7 +83,7 @@ def test_an_encrypted_volume_of_a_plain_image_is_encrypted(site: BlockSite, imag
     assert site.read(row["id"], 0, 8) == b"bootable"
 
 
-def test_an_image_is_made_of_a_volume(site: BlockSite) -> None:
+def test_an_image_is_made_of_a_volume(site: BlockStorageHarness) -> None:
     """Active, with the bytes of that moment; the volume is as before and may go."""
     row = site.make("volume", size=1)
     site.write(row["id"], 0, b"image me")
@@ -104,7 +106,7 @@ def test_an_image_is_made_of_a_volume(site: BlockSite) -> None:
     assert site.call("POST", f"/volumes/{other['id']}/action", qcow2).status == 501
 
 
-def upload(site: BlockSite, volume: str) -> str:
+def upload(site: BlockStorageHarness, volume: str) -> str:
     """Ask for an image of a volume; its id."""
     given = {"os-volume_upload_image": {"image_name": "mine"}}
     reply = site.call("POST", f"/volumes/{volume}/action", given)
@@ -112,7 +114,7 @@ def upload(site: BlockSite, volume: str) -> str:
     return str(reply.body["os-volume_upload_image"]["image_id"])
 
 
-def test_an_image_that_comes_to_nothing_is_removed(site: BlockSite) -> None:
+def test_an_image_that_comes_to_nothing_is_removed(site: BlockStorageHarness) -> None:
     """The volume is as before, with nothing left in it, and its project is told."""
     row = site.make("volume", size=1)
     site.settles = False
@@ -127,7 +129,7 @@ def test_an_image_that_comes_to_nothing_is_removed(site: BlockSite) -> None:
     assert len(site.call("GET", "/messages").body["messages"]) == 1
 
 
-def test_an_image_that_is_refused_leaves_the_volume_alone(site: BlockSite) -> None:
+def test_an_image_that_is_refused_leaves_the_volume_alone(site: BlockStorageHarness) -> None:
     """An image and its upload are begun together or not at all."""
     row = site.make("volume", size=1)
     bad = {"os-volume_upload_image": {"image_name": "mine", "visibility": "public"}}
@@ -140,7 +142,7 @@ def test_an_image_that_is_refused_leaves_the_volume_alone(site: BlockSite) -> No
     assert site.status("volume", row["id"]) == "available"
 
 
-def test_a_volume_begins_again_with_an_image(site: BlockSite, image: str) -> None:
+def test_a_volume_begins_again_with_an_image(site: BlockStorageHarness, image: str) -> None:
     """From 3.68 on; what it held goes, unless a snapshot of it is kept."""
     row = site.make("volume", size=2)
     site.write(row["id"], 0, b"old data")
@@ -158,13 +160,15 @@ def test_a_volume_begins_again_with_an_image(site: BlockSite, image: str) -> Non
         site.run(site.volumes.describe(row["id"]))  # nothing stands for the old contents any more
 
 
-def reimage(site: BlockSite, volume: str, image: str, **more: Any) -> Any:
+def reimage(site: BlockStorageHarness, volume: str, image: str, **more: Any) -> Any:
     """Ask for it."""
     action = {"os-reimage": {"image_id": image}}
     return site.call("POST", f"/volumes/{volume}/action", action, **more)
 
 
-def test_a_volume_that_gets_no_other_image_keeps_what_it_had(site: BlockSite, image: str) -> None:
+def test_a_volume_that_gets_no_other_image_keeps_what_it_had(
+    site: BlockStorageHarness, image: str
+) -> None:
     """For good: what is to be removed is decided when the new contents have its place, and nothing is left of them."""
     row = site.make("volume", size=2)
     site.write(row["id"], 0, b"precious")
@@ -185,7 +189,7 @@ def test_a_volume_that_gets_no_other_image_keeps_what_it_had(site: BlockSite, im
 
 
 def test_a_volume_that_is_given_an_image_belongs_to_nobody_else(
-    site: BlockSite, image: str
+    site: BlockStorageHarness, image: str
 ) -> None:
     """It cannot be attached meanwhile, nor can the way to the old contents be opened."""
     row = site.make("volume", size=2)
@@ -200,7 +204,7 @@ def test_a_volume_that_is_given_an_image_belongs_to_nobody_else(
 
 
 def test_an_image_that_is_deleted_too_soon_is_still_the_volume_that_was_promised(
-    site: BlockSite, image: str
+    site: BlockStorageHarness, image: str
 ) -> None:
     """Nobody finds it any more; its bytes go when the volume has begun."""
     held = site.images.row(image)

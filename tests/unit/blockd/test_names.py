@@ -14,7 +14,7 @@ from blockd.jobs.snapshots import delete as delete_snapshot
 from core.errors import NotFound, Unavailable
 from core.sql import rows
 from sim.block.crash_store import CrashObjects
-from tests.support.block_harness import BlockSite
+from tests.support.block_harness import BlockStorageHarness
 from volume.context import site_of
 from volume.contract import BLOCK_STORAGE
 from volume.keys import MemoryKeys
@@ -25,12 +25,14 @@ SERVER = "aaaaaaaa-0000-4000-8000-000000000001"
 GIB = 1 << 30
 
 
-def act(site: BlockSite, volume: str, action: str, who: str = "demo", **given: Any) -> int:
+def act(
+    site: BlockStorageHarness, volume: str, action: str, who: str = "demo", **given: Any
+) -> int:
     """An action of a volume; its status."""
     return site.call("POST", f"/volumes/{volume}/action", {action: given}, who=who).status
 
 
-def begin(site: BlockSite, kind: str, **given: Any) -> str:
+def begin(site: BlockStorageHarness, kind: str, **given: Any) -> str:
     """Ask for something without waiting for it; its id."""
     reply = site.call("POST", f"/{kind}s", {kind: given})
     assert reply.status == 202, reply
@@ -38,7 +40,9 @@ def begin(site: BlockSite, kind: str, **given: Any) -> str:
 
 
 @pytest.mark.parametrize("what", ["extended", "deleted", "reverted", "reimaged"])
-def test_a_copy_is_of_the_volume_as_it_was_when_it_was_promised(site: BlockSite, what: str) -> None:
+def test_a_copy_is_of_the_volume_as_it_was_when_it_was_promised(
+    site: BlockStorageHarness, what: str
+) -> None:
     """Whatever is asked of the source afterwards waits for it; the copy neither fails nor has another size."""
     source = site.make("volume", size=1)["id"]
     site.write(source, 0, b"old")
@@ -72,7 +76,7 @@ def test_a_copy_is_of_the_volume_as_it_was_when_it_was_promised(site: BlockSite,
 @pytest.mark.parametrize("way", ["transfer", "unmanage"])
 @pytest.mark.parametrize("what", ["copy", "backup", "upload"])
 def test_a_volume_stays_its_projects_until_what_was_promised_of_it_is_made(
-    site: BlockSite, what: str, way: str
+    site: BlockStorageHarness, what: str, way: str
 ) -> None:
     """That would have what the next owner writes. The job says so, not a status, which an administrator may have set."""
     source = site.make("volume", size=1)["id"]
@@ -95,7 +99,7 @@ def test_a_volume_stays_its_projects_until_what_was_promised_of_it_is_made(
     assert give_away() == 202
 
 
-def test_a_volume_of_a_snapshot_is_made_though_that_is_deleted(site: BlockSite) -> None:
+def test_a_volume_of_a_snapshot_is_made_though_that_is_deleted(site: BlockStorageHarness) -> None:
     """It was promised before."""
     source = site.make("volume", size=1)["id"]
     site.write(source, 0, b"old")
@@ -112,7 +116,7 @@ def test_a_volume_of_a_snapshot_is_made_though_that_is_deleted(site: BlockSite) 
     assert site.run(site.volumes.describe(source)).snapshots == ()
 
 
-def test_a_snapshot_has_the_size_that_it_was_promised(site: BlockSite) -> None:
+def test_a_snapshot_has_the_size_that_it_was_promised(site: BlockStorageHarness) -> None:
     """A volume of it can be made, though its source was extended right after."""
     source = site.make("volume", size=1)["id"]
     site.settles = False
@@ -128,7 +132,7 @@ def test_a_snapshot_has_the_size_that_it_was_promised(site: BlockSite) -> None:
     assert site.status("volume", copy) == "available"
 
 
-def test_force_is_about_a_status_and_takes_nothing_along(site: BlockSite) -> None:
+def test_force_is_about_a_status_and_takes_nothing_along(site: BlockStorageHarness) -> None:
     """Snapshots stay; `cascade` says that snapshots go."""
     volume = site.make("volume", size=1)["id"]
     pin = site.make("snapshot", volume_id=volume)["id"]
@@ -141,7 +145,7 @@ def test_force_is_about_a_status_and_takes_nothing_along(site: BlockSite) -> Non
 
 @pytest.mark.parametrize("kind", ["volume", "snapshot"])
 def test_a_removal_that_an_administrator_took_back_does_not_happen(
-    site: BlockSite, kind: str
+    site: BlockStorageHarness, kind: str
 ) -> None:
     """Whatever was written down for it."""
     volume = site.make("volume", size=1)["id"]
@@ -159,7 +163,7 @@ def test_a_removal_that_an_administrator_took_back_does_not_happen(
     assert site.read(name, 0, 4) == b"kept"
 
 
-def test_a_group_takes_only_what_goes_with_it(site: BlockSite) -> None:
+def test_a_group_takes_only_what_goes_with_it(site: BlockStorageHarness) -> None:
     """A volume that was put right meanwhile stays, and no other is made in a group that goes."""
     kind = site.call("GET", "/types").body["volume_types"][0]["id"]
     given = {"group_type": "default_cgsnapshot_type", "volume_types": [kind]}
@@ -178,7 +182,7 @@ def test_a_group_takes_only_what_goes_with_it(site: BlockSite) -> None:
 
 
 def test_a_volume_that_is_just_being_removed_with_its_group_is_not_put_right(
-    site: BlockSite,
+    site: BlockStorageHarness,
 ) -> None:
     """Its data may have gone already."""
     kind = site.call("GET", "/types").body["volume_types"][0]["id"]
@@ -197,7 +201,7 @@ def test_a_volume_that_is_just_being_removed_with_its_group_is_not_put_right(
 
 
 @pytest.mark.parametrize("what", ["extend", "upload", "backup"])
-def test_the_end_says_what_is_there_now(site: BlockSite, what: str) -> None:
+def test_the_end_says_what_is_there_now(site: BlockStorageHarness, what: str) -> None:
     """A volume that was let go meanwhile is free, not in use for ever."""
     volume = site.make("volume", size=1)["id"]
     assert act(site, volume, "os-attach", instance_uuid=SERVER, mountpoint="/dev/vdb") == 202
@@ -215,7 +219,7 @@ def test_the_end_says_what_is_there_now(site: BlockSite, what: str) -> None:
     assert site.status("volume", volume) == "available"
 
 
-def test_only_an_active_image_ends_an_upload(site: BlockSite) -> None:
+def test_only_an_active_image_ends_an_upload(site: BlockStorageHarness) -> None:
     """An image service that died over it is waited for; the image has its contents in the end."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"contents")
@@ -238,7 +242,9 @@ def test_only_an_active_image_ends_an_upload(site: BlockSite) -> None:
     assert site.run(site.volumes.describe(volume)).snapshots == ()
 
 
-def test_of_two_snapshots_that_go_together_the_last_takes_its_volume_along(site: BlockSite) -> None:
+def test_of_two_snapshots_that_go_together_the_last_takes_its_volume_along(
+    site: BlockStorageHarness,
+) -> None:
     """They are all that names what the volume held before it got another image. Each sees the other still there."""
     volume = site.make("volume", size=1)["id"]
     pins = [site.make("snapshot", volume_id=volume)["id"] for _ in range(2)]
@@ -251,7 +257,7 @@ def test_of_two_snapshots_that_go_together_the_last_takes_its_volume_along(site:
 
     async def at_once() -> None:
         async with site.service.database.read() as db:
-            asked = await rows.matching(db, job_queue.TABLE, kind="snapshot.delete")
+            asked = await rows.filter_by(db, job_queue.TABLE, kind="snapshot.delete")
         ends = [await delete_snapshot(site.service, one) for one in asked]
         assert len(ends) == 2
         for end in ends:
@@ -266,7 +272,7 @@ def test_of_two_snapshots_that_go_together_the_last_takes_its_volume_along(site:
 
 
 @pytest.mark.parametrize("what", ["extended", "reverted"])
-def test_who_waits_for_a_long_copy_does_not_give_up(site: BlockSite, what: str) -> None:
+def test_who_waits_for_a_long_copy_does_not_give_up(site: BlockStorageHarness, what: str) -> None:
     """Bytes of a large volume are copied for hours; its owner asks for something else meanwhile, and gets it."""
     made = site.admin("POST", "/types", {"volume_type": {"name": "sealed"}})
     path = f"/types/{made.body['volume_type']['id']}/encryption"
@@ -311,7 +317,7 @@ class Interrupted(CrashObjects):
         await super().remove(volume, name)
 
 
-def test_a_removal_that_was_interrupted_leaves_no_bytes(site: BlockSite) -> None:
+def test_a_removal_that_was_interrupted_leaves_no_bytes(site: BlockStorageHarness) -> None:
     """The volume's state said already that it is deleted; its data are still to go."""
     objects = Interrupted()
     kept = site_of(site.env, objects, MemoryKeys(site.env), STANDARD)

@@ -9,8 +9,8 @@ import pytest
 
 from core.api.action import Actions
 from core.api.route import Route
-from core.api.schema import Shape
-from tests.support.block_harness import BlockSite
+from core.api.schema import ObjectSchema
+from tests.support.block_harness import BlockStorageHarness
 
 REQUESTS = 1500
 VALUES: list[Any] = [
@@ -48,14 +48,14 @@ def body_of(rng: random.Random, route: Route, values: list[Any]) -> Any:
 
 def filled(rng: random.Random, shape: Any, values: list[Any]) -> Any:
     """An object of a shape with any values."""
-    if not isinstance(shape, Shape) or rng.random() < 0.05:
+    if not isinstance(shape, ObjectSchema) or rng.random() < 0.05:
         return rng.choice(values)
     chosen = {name for name in shape.attributes if rng.random() < 0.5} | set(shape.required)
     return {name: filled(rng, shape.attributes.get(name), values) for name in sorted(chosen)}
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-def test_no_request_makes_the_service_fail(site: BlockSite, seed: int) -> None:
+def test_no_request_makes_the_service_fail(site: BlockStorageHarness, seed: int) -> None:
     """By an administrator, who gets furthest."""
     rng = random.Random(seed)
     volume = site.make("volume", size=1, who="admin")["id"]

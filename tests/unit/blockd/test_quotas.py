@@ -8,18 +8,18 @@ import json
 import pytest
 
 from core.http.server import Request
-from tests.support.block_harness import PROJECTS, BlockSite
+from tests.support.block_harness import PROJECTS, BlockStorageHarness
 from tests.support.identity_harness import reply_of
 
 DEMO = f"/os-quota-sets/{PROJECTS['demo']}"
 
 
-def limit(site: BlockSite, **limits: int) -> None:
+def limit(site: BlockStorageHarness, **limits: int) -> None:
     """Set quotas of the demo project."""
     assert site.admin("PUT", DEMO, {"quota_set": limits}).status == 200
 
 
-def test_a_quota_holds_for_volumes_snapshots_and_backups(site: BlockSite) -> None:
+def test_a_quota_holds_for_volumes_snapshots_and_backups(site: BlockStorageHarness) -> None:
     """413 beyond it, with the numbers; nothing is left behind."""
     limit(site, volumes=1, gigabytes=4, snapshots=1, backups=0)
     row = site.make("volume", size=2)
@@ -38,7 +38,7 @@ def test_a_quota_holds_for_volumes_snapshots_and_backups(site: BlockSite) -> Non
     assert (absolute["maxTotalVolumes"], absolute["totalVolumesUsed"]) == (1, 1)
 
 
-def test_types_have_quotas_of_their_own(site: BlockSite) -> None:
+def test_types_have_quotas_of_their_own(site: BlockStorageHarness) -> None:
     """Whatever the whole allows."""
     site.admin("POST", "/types", {"volume_type": {"name": "rare"}})
     limit(site, volumes_rare=1, gigabytes_rare=5)
@@ -54,12 +54,12 @@ def test_types_have_quotas_of_their_own(site: BlockSite) -> None:
     "given",
     [{"apples": 1}, {"volumes": -2}, {"volumes": "many"}, {"volumes": True}, {"volumes": 2**31}],
 )
-def test_quotas_that_make_no_sense_are_400(site: BlockSite, given: object) -> None:
+def test_quotas_that_make_no_sense_are_400(site: BlockStorageHarness, given: object) -> None:
     """And change nothing."""
     assert site.admin("PUT", DEMO, {"quota_set": given}).status == 400
 
 
-def test_quotas_are_for_administrators_to_set(site: BlockSite) -> None:
+def test_quotas_are_for_administrators_to_set(site: BlockStorageHarness) -> None:
     """A project sees its own; the class `default` holds for all."""
     assert site.call("PUT", DEMO, {"quota_set": {"volumes": 99}}).status == 403
     assert site.call("GET", DEMO).status == 200
@@ -74,7 +74,7 @@ def test_quotas_are_for_administrators_to_set(site: BlockSite) -> None:
     assert site.call("GET", f"{DEMO}/defaults").body["quota_set"]["volumes"] == 7
 
 
-def test_the_last_of_a_quota_is_given_once(site: BlockSite) -> None:
+def test_the_last_of_a_quota_is_given_once(site: BlockStorageHarness) -> None:
     """However many ask at the same time."""
     limit(site, volumes=3)
     site.settles = False
@@ -96,7 +96,7 @@ def test_the_last_of_a_quota_is_given_once(site: BlockSite) -> None:
 
 
 @pytest.mark.parametrize("path", ["/os-volume-transfer", "/volume-transfers"])
-def test_a_volume_is_handed_over_with_its_key(site: BlockSite, path: str) -> None:
+def test_a_volume_is_handed_over_with_its_key(site: BlockStorageHarness, path: str) -> None:
     """Once, to whoever has the key and the room; the old owner sees it no more."""
     row = site.make("volume", size=1)
     made = site.call("POST", path, {"transfer": {"volume_id": row["id"]}})
@@ -117,7 +117,7 @@ def test_a_volume_is_handed_over_with_its_key(site: BlockSite, path: str) -> Non
     assert site.call("GET", f"/volumes/{row['id']}", who="other").status == 200
 
 
-def test_an_offer_can_be_taken_back(site: BlockSite) -> None:
+def test_an_offer_can_be_taken_back(site: BlockStorageHarness) -> None:
     """The volume is available again; nobody else sees the offer."""
     row = site.make("volume", size=1)
     made = site.call("POST", "/volume-transfers", {"transfer": {"volume_id": row["id"]}})

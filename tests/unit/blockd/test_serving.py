@@ -9,13 +9,13 @@ import pytest
 from blockd.contract import Limits
 from blockd.operations.stale_exports import end_leftovers
 from blockd.volume_api import VolumeAPI
-from tests.support.block_harness import BlockSite
+from tests.support.block_harness import BlockStorageHarness
 from tests.unit.blockd.test_attachments import attach, status
 from tests.unit.blockd.test_snapshots import group_of
 from volume.contract import Fenced
 
 
-def used_on(site: BlockSite, volume: str, host: str) -> dict:
+def used_on(site: BlockStorageHarness, volume: str, host: str) -> dict:
     """A complete attachment of a volume to a host."""
     one = attach(site, volume, connector={"host": host})
     assert (
@@ -24,7 +24,7 @@ def used_on(site: BlockSite, volume: str, host: str) -> dict:
     return one
 
 
-def test_a_volume_is_served_where_it_is_used(site: BlockSite) -> None:
+def test_a_volume_is_served_where_it_is_used(site: BlockStorageHarness) -> None:
     """By the host when it is a node, otherwise by the API's own; growing and flushing go there too."""
     beta = site.nodes.add("beta")
     here, there = (site.make("volume", size=1)["id"] for _ in range(2))
@@ -38,7 +38,7 @@ def test_a_volume_is_served_where_it_is_used(site: BlockSite) -> None:
     assert (beta.open_ones, status(site, there)) == ({}, "available")
 
 
-def test_all_attachments_of_a_volume_share_a_node(site: BlockSite) -> None:
+def test_all_attachments_of_a_volume_share_a_node(site: BlockStorageHarness) -> None:
     """There is one writer: who is no node reaches it over the network, guests of another node through that one's socket."""
     beta = site.nodes.add("beta")
     kind = {"name": "shared", "extra_specs": {"multiattach": "<is> True"}}
@@ -56,7 +56,7 @@ def test_all_attachments_of_a_volume_share_a_node(site: BlockSite) -> None:
 
 
 @pytest.mark.parametrize("gone", ["dead", "removed"])
-def test_a_volume_is_taken_from_a_dead_node(site: BlockSite, gone: str) -> None:
+def test_a_volume_is_taken_from_a_dead_node(site: BlockStorageHarness, gone: str) -> None:
     """Nobody waits for a node that is no more; what it still holds open can write nothing."""
     beta = site.nodes.add("beta")
     volume = site.make("volume", size=1)["id"]
@@ -72,7 +72,9 @@ def test_a_volume_is_taken_from_a_dead_node(site: BlockSite, gone: str) -> None:
         asyncio.run(left.write(0, bytes(4096), durable=True))
 
 
-def test_a_shared_volume_is_served_elsewhere_when_its_node_has_died(site: BlockSite) -> None:
+def test_a_shared_volume_is_served_elsewhere_when_its_node_has_died(
+    site: BlockStorageHarness,
+) -> None:
     """To the server that was on it as soon as that is elsewhere, and to others when they ask again."""
     beta = site.nodes.add("beta")
     kind = {"name": "shared", "extra_specs": {"multiattach": "<is> True"}}
@@ -95,7 +97,7 @@ def test_a_shared_volume_is_served_elsewhere_when_its_node_has_died(site: BlockS
         assert opened["connection"]["data"]["node"] == "node1"
 
 
-def test_one_cut_through_volumes_of_several_nodes(site: BlockSite) -> None:
+def test_one_cut_through_volumes_of_several_nodes(site: BlockStorageHarness) -> None:
     """All hold their writes; a hold that ended too early makes the cut anew."""
     beta = site.nodes.add("beta")
     group, (first, second) = group_of(site, 2)
@@ -110,7 +112,7 @@ def test_one_cut_through_volumes_of_several_nodes(site: BlockSite) -> None:
     assert site.exports.held == beta.held == []
 
 
-def test_what_is_served_for_an_attachment_that_is_over_ends(site: BlockSite) -> None:
+def test_what_is_served_for_an_attachment_that_is_over_ends(site: BlockStorageHarness) -> None:
     """A node heard late that it should serve a volume. What is wanted stays, and what a client uses."""
     beta = site.nodes.add("beta")
     volumes = [site.make("volume", size=1)["id"] for _ in range(3)]

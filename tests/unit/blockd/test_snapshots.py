@@ -6,10 +6,10 @@ from urllib.parse import quote
 
 import pytest
 
-from tests.support.block_harness import BlockSite
+from tests.support.block_harness import BlockStorageHarness
 
 
-def test_a_snapshot_is_taken_changed_and_dropped(site: BlockSite) -> None:
+def test_a_snapshot_is_taken_changed_and_dropped(site: BlockStorageHarness) -> None:
     """With its progress for those who list with details; gone from the library in the end."""
     row = site.make("volume", size=1)
     pin = site.make("snapshot", volume_id=row["id"], name="first", metadata={"a": "b"})
@@ -23,7 +23,7 @@ def test_a_snapshot_is_taken_changed_and_dropped(site: BlockSite) -> None:
     assert site.run(site.volumes.describe(row["id"])).snapshots == ()
 
 
-def test_an_attached_volume_is_flushed_first(site: BlockSite) -> None:
+def test_an_attached_volume_is_flushed_first(site: BlockStorageHarness) -> None:
     """By force before 3.66, always after; one that is not attached needs no daemon."""
     row = site.make("volume", size=1)
     site.make("snapshot", volume_id=row["id"])
@@ -46,12 +46,12 @@ def test_an_attached_volume_is_flushed_first(site: BlockSite) -> None:
         ({"volume_id": "x", "size": 1}, 400),
     ],
 )
-def test_what_makes_no_snapshot(site: BlockSite, given: object, status: int) -> None:
+def test_what_makes_no_snapshot(site: BlockStorageHarness, given: object, status: int) -> None:
     """400 for a body, 404 for a volume that is not there."""
     assert site.call("POST", "/snapshots", {"snapshot": given}).status == status
 
 
-def test_a_driver_may_report_only_what_follows(site: BlockSite) -> None:
+def test_a_driver_may_report_only_what_follows(site: BlockStorageHarness) -> None:
     """creating → available or error; nothing else, and no silly progress."""
     row = site.make("volume", size=1)
     pin = site.make("snapshot", volume_id=row["id"])
@@ -66,7 +66,7 @@ def test_a_driver_may_report_only_what_follows(site: BlockSite) -> None:
     assert site.call("GET", f"/snapshots/{pin['id']}").body["snapshot"]["status"] == "available"
 
 
-def test_unmanaged_things_can_be_managed_again(site: BlockSite) -> None:
+def test_unmanaged_things_can_be_managed_again(site: BlockStorageHarness) -> None:
     """By administrators, by their names in the library, with their contents; nothing else can be taken."""
     row = site.make("volume", size=1, who="admin")
     site.write(row["id"], 0, b"kept")
@@ -97,7 +97,7 @@ def test_unmanaged_things_can_be_managed_again(site: BlockSite) -> None:
     assert [one["safe_to_manage"] for one in listed] == [False]
 
 
-def test_what_can_be_managed_comes_in_pages(site: BlockSite) -> None:
+def test_what_can_be_managed_comes_in_pages(site: BlockStorageHarness) -> None:
     """Sorted and from a marker on, which is the reference that was shown last."""
     sizes = {site.make("volume", size=size)["id"]: size for size in (3, 1, 2)}
 
@@ -115,7 +115,7 @@ def test_what_can_be_managed_comes_in_pages(site: BlockSite) -> None:
         assert site.admin("GET", f"/manageable_volumes?host=node1&{query}").status == 400
 
 
-def group_of(site: BlockSite, count: int) -> tuple[str, list[str]]:
+def group_of(site: BlockStorageHarness, count: int) -> tuple[str, list[str]]:
     """A group of so many volumes of the default type."""
     kind = site.call("GET", "/types/default").body["volume_type"]["id"]
     group_type = site.call("GET", "/group_types/default").body["group_type"]["id"]
@@ -127,7 +127,7 @@ def group_of(site: BlockSite, count: int) -> tuple[str, list[str]]:
     return group, names
 
 
-def test_a_group_is_snapshotted_at_one_cut_and_copied(site: BlockSite) -> None:
+def test_a_group_is_snapshotted_at_one_cut_and_copied(site: BlockStorageHarness) -> None:
     """Attached ones through the daemon, together; the copy has volumes of its own."""
     group, names = group_of(site, 2)
     for name in names:
@@ -156,7 +156,9 @@ def test_a_group_is_snapshotted_at_one_cut_and_copied(site: BlockSite) -> None:
     assert site.status("group", copy) == "gone"
 
 
-def test_a_group_snapshot_that_came_to_nothing_leaves_no_position(site: BlockSite) -> None:
+def test_a_group_snapshot_that_came_to_nothing_leaves_no_position(
+    site: BlockStorageHarness,
+) -> None:
     """Volumes that were remembered before another one could not be keep nothing for it."""
     group, names = group_of(site, 2)
     site.run(site.volumes.delete(names[1]))
@@ -168,7 +170,7 @@ def test_a_group_snapshot_that_came_to_nothing_leaves_no_position(site: BlockSit
     assert site.run(site.volumes.describe(names[0])).snapshots == ()
 
 
-def test_volumes_join_and_leave_groups(site: BlockSite) -> None:
+def test_volumes_join_and_leave_groups(site: BlockStorageHarness) -> None:
     """Of a type that the group takes, and one group at a time."""
     group, names = group_of(site, 1)
     alone = site.make("volume", size=1)["id"]

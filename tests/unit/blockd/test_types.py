@@ -7,17 +7,17 @@ import sqlalchemy as sa
 
 from blockd.db import job_queue
 from core.sql import rows
-from tests.support.block_harness import PROJECTS, BlockSite
+from tests.support.block_harness import PROJECTS, BlockStorageHarness
 
 
-def new_type(site: BlockSite, name: str, **more: object) -> str:
+def new_type(site: BlockStorageHarness, name: str, **more: object) -> str:
     """The id of a new type."""
     reply = site.admin("POST", "/types", {"volume_type": {"name": name, **more}})
     assert reply.status == 200, reply
     return str(reply.body["volume_type"]["id"])
 
 
-def test_types_are_made_changed_and_removed(site: BlockSite) -> None:
+def test_types_are_made_changed_and_removed(site: BlockStorageHarness) -> None:
     """By administrators; names are unique; one that volumes have, and the default, stay."""
     kind = new_type(site, "fast", extra_specs={"a": "b"})
     assert site.call("POST", "/types", {"volume_type": {"name": "x"}}).status == 403
@@ -35,7 +35,7 @@ def test_types_are_made_changed_and_removed(site: BlockSite) -> None:
     assert site.admin("PUT", f"/types/{default}", renamed).status == 400
 
 
-def test_private_types_are_for_those_who_were_let_in(site: BlockSite) -> None:
+def test_private_types_are_for_those_who_were_let_in(site: BlockStorageHarness) -> None:
     """To others they are not there."""
     kind = new_type(site, "secret", is_public=False)
     path = f"/types/{kind}"
@@ -56,7 +56,7 @@ def test_private_types_are_for_those_who_were_let_in(site: BlockSite) -> None:
     assert site.call("GET", path).status == 404
 
 
-def test_extra_specs_are_for_administrators(site: BlockSite) -> None:
+def test_extra_specs_are_for_administrators(site: BlockStorageHarness) -> None:
     """Others see those that are meant for them."""
     kind = new_type(site, "specs", extra_specs={"multiattach": "<is> True", "inner": "secret"})
     shown = site.call("GET", f"/types/{kind}").body["volume_type"]["extra_specs"]
@@ -74,7 +74,7 @@ def test_extra_specs_are_for_administrators(site: BlockSite) -> None:
     assert [one["id"] for one in site.admin("GET", filtered).body["volume_types"]] == [kind]
 
 
-def test_encryption_is_of_types_that_nobody_has(site: BlockSite) -> None:
+def test_encryption_is_of_types_that_nobody_has(site: BlockStorageHarness) -> None:
     """Made, changed, shown item by item, removed; frozen once volumes have the type."""
     kind = new_type(site, "sealed")
     path = f"/types/{kind}/encryption"
@@ -97,7 +97,7 @@ def test_encryption_is_of_types_that_nobody_has(site: BlockSite) -> None:
     assert site.admin("POST", path, bad).status == 400
 
 
-def test_a_copy_has_the_time_that_a_large_volume_takes(site: BlockSite) -> None:
+def test_a_copy_has_the_time_that_a_large_volume_takes(site: BlockStorageHarness) -> None:
     """Between a sealed type and a plain one bytes are copied, which minutes are not enough for."""
     path = f"/types/{new_type(site, 'sealed')}/encryption"
     given = {"provider": "luks", "control_location": "back-end"}
@@ -110,7 +110,7 @@ def test_a_copy_has_the_time_that_a_large_volume_takes(site: BlockSite) -> None:
 
     async def jobs() -> list[tuple[str, int]]:
         async with site.database.read() as db:
-            found = await rows.rows(
+            found = await rows.fetch_all(
                 db, sa.select(job_queue.TABLE).order_by(job_queue.TABLE.c.deadline_us)
             )
         return [
@@ -124,7 +124,7 @@ def test_a_copy_has_the_time_that_a_large_volume_takes(site: BlockSite) -> None:
     }
 
 
-def test_qos_specs_belong_to_types(site: BlockSite) -> None:
+def test_qos_specs_belong_to_types(site: BlockStorageHarness) -> None:
     """Made, changed, given to types, taken away, removed."""
     given = {"name": "gold", "consumer": "both", "total_iops_sec": "100"}
     made = site.admin("POST", "/qos-specs", {"qos_specs": given}).body["qos_specs"]
@@ -146,7 +146,7 @@ def test_qos_specs_belong_to_types(site: BlockSite) -> None:
     assert site.admin("GET", path).status == 404
 
 
-def test_a_project_may_have_a_default_type_of_its_own(site: BlockSite) -> None:
+def test_a_project_may_have_a_default_type_of_its_own(site: BlockStorageHarness) -> None:
     """Volumes that name no type get it."""
     kind = new_type(site, "ours")
     path = f"/default-types/{PROJECTS['demo']}"
@@ -163,12 +163,12 @@ def test_a_project_may_have_a_default_type_of_its_own(site: BlockSite) -> None:
     "given",
     [{}, {"name": ""}, {"name": " "}, {"name": "x" * 256}, {"name": "a", "is_public": 5}],
 )
-def test_what_makes_no_type_is_400(site: BlockSite, given: object) -> None:
+def test_what_makes_no_type_is_400(site: BlockStorageHarness, given: object) -> None:
     """Each by its shape."""
     assert site.admin("POST", "/types", {"volume_type": given}).status == 400
 
 
-def test_a_volume_that_no_backend_could_hold_is_gone_at_once(site: BlockSite) -> None:
+def test_a_volume_that_no_backend_could_hold_is_gone_at_once(site: BlockStorageHarness) -> None:
     """There is nothing to be removed, and its type can go right after: Terraform destroys both in one run."""
     kind = new_type(site, "elsewhere", extra_specs={"volume_backend_name": "another"})
     body = {"volume": {"size": 1, "volume_type": "elsewhere"}}
@@ -183,7 +183,7 @@ def test_a_volume_that_no_backend_could_hold_is_gone_at_once(site: BlockSite) ->
 
 @pytest.mark.parametrize("source", ["snapshot", "volume", "image"])
 def test_a_volume_that_begins_as_another_is_kept_as_its_own_type_says(
-    site: BlockSite, source: str
+    site: BlockStorageHarness, source: str
 ) -> None:
     """Whoever asks for more copies of what he writes has them."""
     new_type(site, "safe", extra_specs={"ringstack:policy": "erasure-2-1"})
@@ -203,7 +203,7 @@ def test_a_volume_that_begins_as_another_is_kept_as_its_own_type_says(
     "specs", [{"ringstack:policy": "erasure-2-1"}, {"ringstack:retention_s": "3600"}]
 )
 def test_a_type_that_says_how_data_is_kept_is_not_changed_to(
-    site: BlockSite, specs: dict[str, str]
+    site: BlockStorageHarness, specs: dict[str, str]
 ) -> None:
     """The volume would have its name, and nothing of what it promises."""
     new_type(site, "other", extra_specs=specs)

@@ -18,7 +18,7 @@ from core.errors import NotFound, Refused, Unavailable
 from core.sql import rows
 from core.sql.database import Connection
 from core.sql.fair_lock import ASKER
-from tests.support.block_harness import PROJECTS, BlockSite
+from tests.support.block_harness import PROJECTS, BlockStorageHarness
 
 SERVERS = ("aaaaaaaa-0000-4000-8000-000000000001", "aaaaaaaa-0000-4000-8000-000000000002")
 SMALL = VolumeRequest("made", 1)
@@ -31,7 +31,7 @@ class Aborted(Exception):
 class Api:
     """Block storage as Compute has it: one transaction for each call here."""
 
-    def __init__(self, site: BlockSite) -> None:
+    def __init__(self, site: BlockStorageHarness) -> None:
         self.site = site
         self.remote = VolumeAPI(site.service)
 
@@ -67,7 +67,7 @@ class Api:
 
 
 @pytest.fixture
-def api(site: BlockSite) -> Api:
+def api(site: BlockStorageHarness) -> Api:
     """Over a site."""
     return Api(site)
 
@@ -214,7 +214,7 @@ def test_what_is_made_for_a_project_waits_among_its_own_jobs(api: Api) -> None:
     """Disks of many servers of one project are the service's, and keep no other project's waiting."""
     ASKER.set("crowd")
     api("create", SMALL, who="service")
-    jobs = api.all(lambda _, db: rows.rows(db, sa.select(job_queue.TABLE.c.project_id)))
+    jobs = api.all(lambda _, db: rows.fetch_all(db, sa.select(job_queue.TABLE.c.project_id)))
     assert jobs == [{"project_id": "crowd"}]
 
 

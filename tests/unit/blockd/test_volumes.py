@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from blockd.times import instant
-from tests.support.block_harness import PROJECTS, BlockSite
+from tests.support.block_harness import PROJECTS, BlockStorageHarness
 
 GIB = 1 << 30
 
 
-def test_a_volume_is_made_shown_and_removed(site: BlockSite) -> None:
+def test_a_volume_is_made_shown_and_removed(site: BlockStorageHarness) -> None:
     """Creating, then available with its size in the library, then gone from both."""
     site.settles = False
     reply = site.call("POST", "/volumes", {"volume": {"size": 2, "name": " one "}})
@@ -29,7 +29,7 @@ def test_a_volume_is_made_shown_and_removed(site: BlockSite) -> None:
     assert site.status("volume", name) == "gone"
 
 
-def test_clones_begin_as_what_they_are_made_from(site: BlockSite) -> None:
+def test_clones_begin_as_what_they_are_made_from(site: BlockStorageHarness) -> None:
     """A snapshot, a volume: the bytes of that moment, and no more than that."""
     first = site.make("volume", size=1)
     site.write(first["id"], 0, b"before" * 1000)
@@ -46,7 +46,7 @@ def test_clones_begin_as_what_they_are_made_from(site: BlockSite) -> None:
     assert [one.id for one in site.run(site.volumes.describe(first["id"])).snapshots] == [pin["id"]]
 
 
-def test_a_volume_begins_as_another_was(site: BlockSite) -> None:
+def test_a_volume_begins_as_another_was(site: BlockStorageHarness) -> None:
     """At a time that its metadata names, inside the window that the type of the other one has."""
     wanted = {"name": "looked back", "extra_specs": {"ringstack:retention_s": "3600"}}
     site.call("POST", "/types", {"volume_type": wanted}, who="admin")
@@ -88,7 +88,7 @@ def test_a_volume_begins_as_another_was(site: BlockSite) -> None:
         {"size": 1, "group_id": "x\0y"},
     ],
 )
-def test_what_makes_no_volume_is_400(site: BlockSite, given: object) -> None:
+def test_what_makes_no_volume_is_400(site: BlockStorageHarness, given: object) -> None:
     """In the service's own form, and nothing is left behind."""
     reply = site.call("POST", "/volumes", {"volume": given})
     assert reply.status == 400, reply
@@ -97,13 +97,13 @@ def test_what_makes_no_volume_is_400(site: BlockSite, given: object) -> None:
 
 
 @pytest.mark.parametrize("name", ["volume_type", "snapshot_id", "source_volid"])
-def test_a_source_or_type_that_is_not_there_is_404(site: BlockSite, name: str) -> None:
+def test_a_source_or_type_that_is_not_there_is_404(site: BlockStorageHarness, name: str) -> None:
     """By whatever attribute it is named."""
     value = "00000000-0000-4000-8000-000000000000"
     assert site.call("POST", "/volumes", {"volume": {"size": 1, name: value}}).status == 404
 
 
-def test_other_projects_volumes_are_not_there(site: BlockSite) -> None:
+def test_other_projects_volumes_are_not_there(site: BlockStorageHarness) -> None:
     """Neither shown, changed, removed, cloned nor snapshotted; an administrator sees them."""
     name = site.make("volume", size=1)["id"]
     path = f"/volumes/{name}"
@@ -122,7 +122,7 @@ def test_other_projects_volumes_are_not_there(site: BlockSite) -> None:
     assert len(site.admin("GET", "/volumes?all_tenants=1").body["volumes"]) == 1
 
 
-def test_readers_read(site: BlockSite) -> None:
+def test_readers_read(site: BlockStorageHarness) -> None:
     """And change nothing."""
     name = site.make("volume", size=1)["id"]
     assert site.call("GET", f"/volumes/{name}", who="demo:reader").status == 200
@@ -137,14 +137,14 @@ def test_readers_read(site: BlockSite) -> None:
         assert site.call(method, path, body, who="demo:reader").status == 403, path
 
 
-def test_a_path_names_the_tokens_own_project_or_none(site: BlockSite) -> None:
+def test_a_path_names_the_tokens_own_project_or_none(site: BlockStorageHarness) -> None:
     """Both addresses lead to the same; another project's is refused."""
     name = site.make("volume", size=1)["id"]
     assert site.call("GET", f"/{PROJECTS['demo']}/volumes/{name}").status == 200
     assert site.call("GET", f"/{PROJECTS['other']}/volumes/{name}").status == 400
 
 
-def test_lists_are_sorted_filtered_and_cut(site: BlockSite) -> None:
+def test_lists_are_sorted_filtered_and_cut(site: BlockStorageHarness) -> None:
     """By sort keys, exact and loose filters, markers, offsets and metadata, with counts."""
     for name, size in (("b", 1), ("a", 2), ("c", 1)):
         site.make("volume", name=name, size=size, metadata={"key": name})
@@ -184,12 +184,14 @@ def test_lists_are_sorted_filtered_and_cut(site: BlockSite) -> None:
         ("bootable=perhaps", 400),
     ],
 )
-def test_a_query_that_makes_no_sense_is_refused(site: BlockSite, query: str, status: int) -> None:
+def test_a_query_that_makes_no_sense_is_refused(
+    site: BlockStorageHarness, query: str, status: int
+) -> None:
     """With its reason."""
     assert site.call("GET", f"/volumes/detail?{query}").status == status
 
 
-def test_extending_grows_and_never_shrinks(site: BlockSite) -> None:
+def test_extending_grows_and_never_shrinks(site: BlockStorageHarness) -> None:
     """Detached through the library, attached through the export, each within the quota."""
     row = site.make("volume", size=2)
     action = f"/volumes/{row['id']}/action"
@@ -207,7 +209,7 @@ def test_extending_grows_and_never_shrinks(site: BlockSite) -> None:
     assert (shown["size"], shown["status"]) == (4, "in-use")
 
 
-def test_reverting_needs_the_newest_snapshot(site: BlockSite) -> None:
+def test_reverting_needs_the_newest_snapshot(site: BlockStorageHarness) -> None:
     """Then the volume reads as it did, and both are available again."""
     row = site.make("volume", size=1)
     site.write(row["id"], 0, b"one")
@@ -223,7 +225,7 @@ def test_reverting_needs_the_newest_snapshot(site: BlockSite) -> None:
     assert site.status("snapshot", new["id"]) == "available"
 
 
-def test_deleting_waits_for_snapshots_unless_told_to_cascade(site: BlockSite) -> None:
+def test_deleting_waits_for_snapshots_unless_told_to_cascade(site: BlockStorageHarness) -> None:
     """400 while there are any; with cascade they go too, and clones of them stay whole."""
     row = site.make("volume", size=1)
     site.write(row["id"], 0, b"kept")
@@ -250,13 +252,13 @@ def test_deleting_waits_for_snapshots_unless_told_to_cascade(site: BlockSite) ->
         {"os-retype": {}},
     ],
 )
-def test_an_action_that_makes_no_sense_is_400(site: BlockSite, body: object) -> None:
+def test_an_action_that_makes_no_sense_is_400(site: BlockStorageHarness, body: object) -> None:
     """Whoever asks."""
     row = site.make("volume", size=1)
     assert site.admin("POST", f"/volumes/{row['id']}/action", body).status == 400
 
 
-def test_flags_status_and_metadata_are_set(site: BlockSite) -> None:
+def test_flags_status_and_metadata_are_set(site: BlockStorageHarness) -> None:
     """Bootable, read-only, status by an administrator, metadata and image metadata."""
     row = site.make("volume", size=1, metadata={"a": "1"})
     path, action = f"/volumes/{row['id']}", f"/volumes/{row['id']}/action"
@@ -278,7 +280,7 @@ def test_flags_status_and_metadata_are_set(site: BlockSite) -> None:
     assert site.call("POST", action, {"os-unset_image_metadata": {"key": "cpu"}}).status == 404
 
 
-def test_the_summary_counts(site: BlockSite) -> None:
+def test_the_summary_counts(site: BlockStorageHarness) -> None:
     """Number, size and, from 3.36 on, metadata."""
     site.make("volume", size=1, metadata={"k": "v"})
     site.make("volume", size=2)

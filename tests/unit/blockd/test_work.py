@@ -14,11 +14,11 @@ from blockd.app import worker_of
 from blockd.db import job_queue
 from core.errors import NotFound
 from core.sql import rows
-from tests.support.block_harness import BlockSite
+from tests.support.block_harness import BlockStorageHarness
 from volume.contract import Disk
 
 
-def test_another_process_finishes_what_one_began(site: BlockSite) -> None:
+def test_another_process_finishes_what_one_began(site: BlockStorageHarness) -> None:
     """A worker that dies between claim and end leaves a row that the next start takes over at once."""
     site.settles = False
     name = site.call("POST", "/volumes", {"volume": {"size": 1}}).body["volume"]["id"]
@@ -48,7 +48,7 @@ def test_another_process_finishes_what_one_began(site: BlockSite) -> None:
     assert site.status("volume", name) == "available"
 
 
-def test_what_cannot_be_done_now_is_tried_until_its_deadline(site: BlockSite) -> None:
+def test_what_cannot_be_done_now_is_tried_until_its_deadline(site: BlockStorageHarness) -> None:
     """While the daemon is down an attached volume waits; in time it is extended, too late it is in error."""
     row = site.make("volume", size=1)
     action = f"/volumes/{row['id']}/action"
@@ -70,7 +70,7 @@ def test_what_cannot_be_done_now_is_tried_until_its_deadline(site: BlockSite) ->
     assert [one["resource_uuid"] for one in told] == [row["id"]]
 
 
-def test_what_is_just_being_made_is_removed_after_that(site: BlockSite) -> None:
+def test_what_is_just_being_made_is_removed_after_that(site: BlockStorageHarness) -> None:
     """A forced delete ends work that waits, and waits for work that somebody is at: nothing is left over."""
     site.settles = False
     name = site.call("POST", "/volumes", {"volume": {"size": 1}}).body["volume"]["id"]
@@ -103,7 +103,7 @@ def test_what_is_just_being_made_is_removed_after_that(site: BlockSite) -> None:
         site.run(site.volumes.describe(name))
 
 
-def test_a_client_that_never_comes_back_leaves_nothing_attaching(site: BlockSite) -> None:
+def test_a_client_that_never_comes_back_leaves_nothing_attaching(site: BlockStorageHarness) -> None:
     """Reserved and forgotten: available after an hour; detaching and forgotten: in use."""
     row = site.make("volume", size=1)
     action = f"/volumes/{row['id']}/action"
@@ -121,7 +121,9 @@ def test_a_client_that_never_comes_back_leaves_nothing_attaching(site: BlockSite
     assert site.status("volume", row["id"]) == "in-use"
 
 
-def test_a_client_that_was_told_the_way_and_died_leaves_nothing_attaching(site: BlockSite) -> None:
+def test_a_client_that_was_told_the_way_and_died_leaves_nothing_attaching(
+    site: BlockStorageHarness,
+) -> None:
     """A day later the volume is free."""
     volume = site.make("volume", size=1)["id"]
     told = {"os-initialize_connection": {"connector": {"host": "node1"}}}
@@ -133,7 +135,7 @@ def test_a_client_that_was_told_the_way_and_died_leaves_nothing_attaching(site: 
     assert site.exports.open_ones == {}
 
 
-def test_a_requirement_that_no_backend_meets_is_told(site: BlockSite) -> None:
+def test_a_requirement_that_no_backend_meets_is_told(site: BlockStorageHarness) -> None:
     """The volume is in error and a message says why; it can be shown and removed."""
     made = site.admin(
         "POST", "/types", {"volume_type": {"name": "far", "extra_specs": {"vendor_name": "Far"}}}
@@ -151,7 +153,7 @@ def test_a_requirement_that_no_backend_meets_is_told(site: BlockSite) -> None:
 class Frozen:
     """A process that stops before its first use of a verb, for as long as somebody else needs."""
 
-    def __init__(self, site: BlockSite, owner: object, verb: str) -> None:
+    def __init__(self, site: BlockStorageHarness, owner: object, verb: str) -> None:
         self.site = site
         self._owner, self._verb, self._real = owner, verb, getattr(owner, verb)
         self._asked, self._wake = asyncio.Event(), asyncio.Event()
@@ -186,7 +188,7 @@ class Frozen:
         self.site.run(asyncio.wait_for(run(), 20))
 
 
-def test_a_volume_is_not_reverted_again_under_its_user(site: BlockSite) -> None:
+def test_a_volume_is_not_reverted_again_under_its_user(site: BlockStorageHarness) -> None:
     """The node that began the revert was frozen; another one ended it, a guest has the volume and writes to it."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"at the snapshot")
@@ -206,7 +208,7 @@ def test_a_volume_is_not_reverted_again_under_its_user(site: BlockSite) -> None:
     assert site.read(volume, 0, 13) == b"written since"
 
 
-def test_a_late_copy_never_writes_into_a_volume_in_use(site: BlockSite) -> None:
+def test_a_late_copy_never_writes_into_a_volume_in_use(site: BlockStorageHarness) -> None:
     """A backup is restored by the next attempt while the first is frozen before it attaches the volume."""
     volume = site.make("volume", size=1)["id"]
     site.write(volume, 0, b"backed up")
@@ -224,7 +226,7 @@ def test_a_late_copy_never_writes_into_a_volume_in_use(site: BlockSite) -> None:
     assert site.read(volume, 0, 10) == b"since then"
 
 
-def test_a_late_cut_never_replaces_the_snapshots_of_a_group(site: BlockSite) -> None:
+def test_a_late_cut_never_replaces_the_snapshots_of_a_group(site: BlockStorageHarness) -> None:
     """What was remembered stays, though the first attempt remembers its own moment later."""
     kind = site.call("GET", "/types/default").body["volume_type"]["id"]
     group_type = site.call("GET", "/group_types/default").body["group_type"]["id"]
@@ -252,7 +254,7 @@ async def nothing() -> None:
     """Happens."""
 
 
-def test_a_late_list_of_chunks_is_the_same(site: BlockSite) -> None:
+def test_a_late_list_of_chunks_is_the_same(site: BlockStorageHarness) -> None:
     """The volume's notes were changed before the next attempt at its backup; both write one object."""
     volume = site.make("volume", size=1, metadata={"is": "old"})["id"]
     site.settles = False
@@ -269,7 +271,9 @@ def test_a_late_list_of_chunks_is_the_same(site: BlockSite) -> None:
     assert (grown["status"], grown["metadata"]) == ("available", {"is": "old"})
 
 
-def test_a_volume_that_is_removed_while_it_is_restored_leaves_nothing(site: BlockSite) -> None:
+def test_a_volume_that_is_removed_while_it_is_restored_leaves_nothing(
+    site: BlockStorageHarness,
+) -> None:
     """Its data was about to be made."""
     volume = site.make("volume", size=1)["id"]
     backup = site.make("backup", volume_id=volume)["id"]
@@ -291,7 +295,7 @@ def test_a_volume_that_is_removed_while_it_is_restored_leaves_nothing(site: Bloc
 
 @pytest.mark.parametrize("job", ["revert", "restore", "restore anew", "copy"])
 def test_a_database_from_before_overwrites_nothing_that_was_written_since(
-    site: BlockSite, job: str
+    site: BlockStorageHarness, job: str
 ) -> None:
     """It was copied while the job was waiting; the job was done then, a guest has written, and the copy is put back."""
     volume = site.make("volume", size=1)["id"]
@@ -320,7 +324,7 @@ def test_a_database_from_before_overwrites_nothing_that_was_written_since(
 
     async def waiting() -> rows.Row:
         async with site.database.read() as db:
-            return (await rows.rows(db, sa.select(job_queue.TABLE)))[0]
+            return (await rows.fetch_all(db, sa.select(job_queue.TABLE)))[0]
 
     async def put_back(one: rows.Row) -> None:
         async with site.database.write() as db:

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from cli.demo.stack import FACTS, drawing, template
 from stackd.resources.registry import properties_of
-from stackd.template.definition import Design, Wanted
+from stackd.template.definition import ResolvedTemplate, StackDefinition
 
 
 def test_the_template_is_one() -> None:
-    design = Design(Wanted(template()), FACTS)
+    design = ResolvedTemplate(StackDefinition(template()), FACTS)
     for name in design.resources:
         properties_of(design, name)
     lines = drawing(design.needs)

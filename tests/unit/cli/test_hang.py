@@ -14,7 +14,7 @@ import pytest
 from cli.supervisor import hang_detection
 from cli.supervisor.main import Daemon, DaemonSpec, thread_states
 from core.installation import Installation
-from core.runtime.daemon import say_alive
+from core.runtime.daemon import send_heartbeats
 from core.runtime.parent_death import ALIVE_FD
 
 
@@ -111,7 +111,7 @@ def test_a_daemon_says_that_its_loop_goes_round() -> None:
     os.environ[ALIVE_FD] = str(writer)
 
     async def work() -> None:
-        speaking = asyncio.create_task(say_alive())
+        speaking = asyncio.create_task(send_heartbeats())
         await asyncio.sleep(0)
         assert not speaking.done()
         speaking.cancel()

@@ -19,8 +19,8 @@ from click.testing import CliRunner
 
 import cli.cloud.status  # noqa: F401 - while this checkout can be read
 from cli.cloud import compute_prerequisites
-from cli.cloud.up import own_command
-from cli.main import OfRoot, main
+from cli.cloud.up import command_line_for
+from cli.main import RootRequired, main
 from cli.options import data_option
 from cli.ownership import check_ours, hand_over
 from core.errors import Refused
@@ -113,7 +113,7 @@ def test_whoever_started_it_with_sudo_is_told_to_stop_it_so(
 ) -> None:
     """Credentials are the owner's without."""
     monkeypatch.setenv("SUDO_USER", "nobody")
-    command = own_command(installation)
+    command = command_line_for(installation)
     assert command("down").startswith("sudo ")
     assert not command("env").startswith("sudo ")
     os.chown(installation.data, 0, 0)  # made in /srv, say
@@ -130,7 +130,7 @@ def test_advice_names_the_command_as_the_path_has_it(
     monkeypatch.setenv("PATH", str(tmp_path))
     monkeypatch.setenv("SUDO_USER", "nobody")
     monkeypatch.setattr("sys.argv", [str(program)])
-    assert own_command(installation)("nat on").startswith("sudo ringstack nat on")
+    assert command_line_for(installation)("nat on").startswith("sudo ringstack nat on")
 
 
 def test_a_disk_that_the_daemons_could_not_write_to_is_refused() -> None:
@@ -218,7 +218,7 @@ def test_nobody_becomes_root_unasked_in_a_place_of_another_users(
     monkeypatch.setattr(os, "geteuid", lambda: SOMEBODY)
     with pytest.raises(Refused, match="another user") as told:
         check_ours(Installation(link))
-    assert not isinstance(told.value, OfRoot)
+    assert not isinstance(told.value, RootRequired)
 
 
 def test_a_tilde_is_the_callers_home_with_sudo_too(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
-from apid.operate.cluster_state import Live, bytes_of_moves, health
+from apid.operate.cluster_state import ClusterState, bytes_of_moves, health
 from cli.cluster.rebalance import show_health
 from objectd.wire import PiecesRow
 from ring.build import build, build_all
@@ -36,7 +36,8 @@ def test_a_device_that_learns_again_is_no_whole_replica() -> None:
     for doubt in (0, 7):
         said: list[str] = []
         show_health(
-            health(Live(epoch, tables, measure(epoch, tables), {0: 0, 1: doubt, 2: 0})), said.append
+            health(ClusterState(epoch, tables, measure(epoch, tables), {0: 0, 1: doubt, 2: 0})),
+            said.append,
         )
         assert len(said) == 1
         assert ("Device d1 may have forgotten records" in said[0]) == bool(doubt)

@@ -19,7 +19,7 @@ from click.testing import CliRunner
 
 from apid.operate.processes import helpers_of, processes, pss_bytes
 from cli.cloud.init_data_dir import install
-from cli.cloud.up import last_words
+from cli.cloud.up import log_tail
 from cli.main import main
 from cli.supervisor.main import DaemonSpec, Supervisor
 from computed.fakehost import check_rights
@@ -137,7 +137,7 @@ def test_a_failed_start_is_explained_by_who_failed(tmp_path: Path) -> None:
     installation.logs.mkdir()
     (installation.logs / "apid.log").write_text("1\n2\n3\nthe database is newer\n")
     (installation.logs / "blockd.log").write_text("of last week\n")
-    told = last_words(installation, ["apid", "proxy-0"]).splitlines()
+    told = log_tail(installation, ["apid", "proxy-0"]).splitlines()
     assert told == [
         "  apid.log: 2",
         "  apid.log: 3",

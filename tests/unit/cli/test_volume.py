@@ -20,9 +20,9 @@ from cli.services.volume import (
     client_of,
     connect,
     devices_of,
-    known,
+    list_attachments,
     loops_of,
-    remember,
+    save_attachment,
     shows,
 )
 from core.auth import keyring
@@ -30,7 +30,7 @@ from core.installation import Installation
 from core.real import RealEnv
 from core.rpc.link import FrameServer
 from core.rpc.service_server import ServiceCalls
-from tests.support.block_harness import BlockSite
+from tests.support.block_harness import BlockStorageHarness
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="devices are the administrator's")
@@ -47,10 +47,10 @@ def test_a_copied_cloud_leaves_the_devices_of_the_original_alone(tmp_path: Path)
     original, copy = Installation(tmp_path / "a"), Installation(tmp_path / "b")
     socket = str(original.volume_sockets / "0a1b.sock")
     one = Attached("v", "data", "att", socket, "att", device="/dev/loop9", pid=os.getpid())
-    remember(original, one)
+    save_attachment(original, one)
     shutil.copytree(original.data, copy.data)
-    assert known(original) == [one]
-    [found] = known(copy)
+    assert list_attachments(original) == [one]
+    [found] = list_attachments(copy)
     assert found.socket == str(copy.volume_sockets / "0a1b.sock")
     assert (found.device, found.pid) == ("", 0)
 
@@ -84,7 +84,7 @@ def test_a_volume_that_was_given_anothers_name_is_not_taken_for_it(tmp_path: Pat
         api_port=0,
     )
     keyring.create(installation.keys, RealEnv())
-    site = BlockSite(tmp_path)
+    site = BlockStorageHarness(tmp_path)
     site.keyring = keyring.Keyring(installation.keys)
     site.keyring.load()
     calls = ServiceCalls(site.app.handle)

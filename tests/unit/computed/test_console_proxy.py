@@ -19,14 +19,14 @@ from computed.console_proxy import JOINED_MAX, ConsoleProxy, file_of
 from core.api.server import ApiServer
 from core.auth.revocation import GRANT, Revocation, RevocationList
 from core.errors import NotFound
-from tests.support.compute_harness import PROJECTS, ComputeSite
+from tests.support.compute_harness import PROJECTS, ComputeHarness
 
 
 class Consoles:
     """One server's, and how browsers reach them."""
 
     def __init__(self, directory: Path) -> None:
-        self.site = ComputeSite(directory)
+        self.site = ComputeHarness(directory)
         self.server_id = self.site.boot()["id"]
         host = self.site.show(self.server_id)["OS-EXT-SRV-ATTR:host"]
         self.machine = self.site.fakes[host].machines[self.server_id]

@@ -7,22 +7,22 @@ from collections.abc import Callable
 
 import pytest
 
-from tests.support.compute_harness import ComputeSite
+from tests.support.compute_harness import ComputeHarness
 
 STEPS_MAX = 40
-Begin = Callable[[ComputeSite, str], None]
+Begin = Callable[[ComputeHarness, str], None]
 
 
-def machine_count(site: ComputeSite) -> int:
+def machine_count(site: ComputeHarness) -> int:
     return sum(len(fake.machines) for fake in site.fakes.values())
 
 
-def claims(site: ComputeSite) -> int:
+def claims(site: ComputeHarness) -> int:
     found = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
     return int(found["hypervisor_statistics"]["vcpus_used"])
 
 
-def check_one(site: ComputeSite, name: str, *, volumes: int = 1) -> None:
+def check_one(site: ComputeHarness, name: str, *, volumes: int = 1) -> None:
     """A server that runs has exactly what it should have."""
     row = site.show(name)
     assert (row["status"], row["OS-EXT-STS:task_state"]) == ("ACTIVE", None), row
@@ -33,14 +33,14 @@ def check_one(site: ComputeSite, name: str, *, volumes: int = 1) -> None:
     assert claims(site) == 1
 
 
-def check_nothing(site: ComputeSite) -> None:
+def check_nothing(site: ComputeHarness) -> None:
     """Nothing is left of anything."""
     assert machine_count(site) == 0
     assert (site.volumes.attachments, site.networks.ports) == ({}, {})
     assert claims(site) == 0
 
 
-def each_step(site: ComputeSite, begin: Callable[[], str], check: Callable[[str], None]) -> int:
+def each_step(site: ComputeHarness, begin: Callable[[], str], check: Callable[[str], None]) -> int:
     """Begin, die at step 1, recover, check; the same with step 2, …; how many steps there are."""
     for step in range(1, STEPS_MAX):
         name = begin()
@@ -52,12 +52,12 @@ def each_step(site: ComputeSite, begin: Callable[[], str], check: Callable[[str]
     raise AssertionError("there is no end")
 
 
-def remove(site: ComputeSite, name: str) -> None:
+def remove(site: ComputeHarness, name: str) -> None:
     site.call("DELETE", f"/servers/{name}")
     site.settle()
 
 
-def test_a_boot_that_dies_at_any_step_ends_well(small: ComputeSite) -> None:
+def test_a_boot_that_dies_at_any_step_ends_well(small: ComputeHarness) -> None:
     def check(name: str) -> None:
         check_one(small, name)
         remove(small, name)
@@ -67,7 +67,7 @@ def test_a_boot_that_dies_at_any_step_ends_well(small: ComputeSite) -> None:
     assert each_step(small, small.begin, check) >= 7
 
 
-def test_a_removal_that_dies_at_any_step_leaves_nothing(small: ComputeSite) -> None:
+def test_a_removal_that_dies_at_any_step_leaves_nothing(small: ComputeHarness) -> None:
     def begin() -> str:
         name = str(small.boot()["id"])
         small.call("DELETE", f"/servers/{name}")
@@ -81,7 +81,7 @@ def test_a_removal_that_dies_at_any_step_leaves_nothing(small: ComputeSite) -> N
     assert each_step(small, begin, check) >= 3
 
 
-def test_an_attachment_that_dies_at_any_step_ends_well(small: ComputeSite) -> None:
+def test_an_attachment_that_dies_at_any_step_ends_well(small: ComputeHarness) -> None:
     name = str(small.boot()["id"])
     path = f"/servers/{name}/os-volume_attachments"
     volume = small.volumes.add()
@@ -101,7 +101,7 @@ def test_an_attachment_that_dies_at_any_step_ends_well(small: ComputeSite) -> No
 
 
 @pytest.mark.long
-def test_a_move_that_dies_at_any_step_ends_well(small: ComputeSite) -> None:
+def test_a_move_that_dies_at_any_step_ends_well(small: ComputeHarness) -> None:
     name = str(small.boot()["id"])
 
     def begin() -> str:
@@ -117,7 +117,7 @@ def test_a_move_that_dies_at_any_step_ends_well(small: ComputeSite) -> None:
     assert each_step(small, begin, check) >= 3
 
 
-def test_a_boot_that_is_removed_while_it_is_made_leaves_nothing(small: ComputeSite) -> None:
+def test_a_boot_that_is_removed_while_it_is_made_leaves_nothing(small: ComputeHarness) -> None:
     for step in (1, 3, 5):
         name = small.begin()
         small.die_at(step)
@@ -128,7 +128,9 @@ def test_a_boot_that_is_removed_while_it_is_made_leaves_nothing(small: ComputeSi
 
 
 @pytest.mark.long
-def test_a_host_that_does_nothing_gives_everything_back_at_the_deadline(small: ComputeSite) -> None:
+def test_a_host_that_does_nothing_gives_everything_back_at_the_deadline(
+    small: ComputeHarness,
+) -> None:
     for api in small.apis.values():
         api.down = True
     name = small.begin()
@@ -140,7 +142,7 @@ def test_a_host_that_does_nothing_gives_everything_back_at_the_deadline(small: C
     assert "could not be built" in row["fault"]["message"]
 
 
-def test_a_host_that_dies_while_a_server_boots_is_not_waited_for(small: ComputeSite) -> None:
+def test_a_host_that_dies_while_a_server_boots_is_not_waited_for(small: ComputeHarness) -> None:
     """Half a minute of silence ends it with a clear fault, and what was made is given back."""
     for api in small.apis.values():
         api.down = True
@@ -163,7 +165,7 @@ def test_a_host_that_dies_while_a_server_boots_is_not_waited_for(small: ComputeS
     assert small.volumes.held == {}
 
 
-def test_a_machine_that_slept_finds_its_hosts_alive(small: ComputeSite) -> None:
+def test_a_machine_that_slept_finds_its_hosts_alive(small: ComputeHarness) -> None:
     """Whatever they had to tell meanwhile, nobody heard it: a boot goes on when the lid is opened again."""
     with small.at_work() as call_hosts:
         name = small.begin()

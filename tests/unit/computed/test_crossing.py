@@ -20,15 +20,15 @@ from core.errors import Unavailable
 from core.http.server import Request
 from core.sql import rows
 from core.sql.database import Connection
-from tests.support.compute_harness import IMAGE, NETWORK, ComputeSite
+from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
 from tests.support.identity_harness import Reply, reply_of
 
 
-def machine_of(site: ComputeSite, name: str) -> Machine:
+def machine_of(site: ComputeHarness, name: str) -> Machine:
     return next(one.machines[name] for one in site.fakes.values() if name in one.machines)
 
 
-def test_a_hard_reboot_brings_back_no_disk_that_is_being_detached(small: ComputeSite) -> None:
+def test_a_hard_reboot_brings_back_no_disk_that_is_being_detached(small: ComputeHarness) -> None:
     """A guest that lets go of nothing is rebooted for just that reason."""
     name, volume = small.boot()["id"], small.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"
@@ -52,7 +52,7 @@ def test_a_hard_reboot_brings_back_no_disk_that_is_being_detached(small: Compute
     assert small.volumes.held[volume.id].status == "available"
 
 
-def test_a_volume_that_is_being_detached_does_not_go_with_its_server(small: ComputeSite) -> None:
+def test_a_volume_that_is_being_detached_does_not_go_with_its_server(small: ComputeHarness) -> None:
     """It was to go with it once, and its user has had it taken out before."""
     name, volume = small.boot()["id"], small.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"
@@ -66,7 +66,7 @@ def test_a_volume_that_is_being_detached_does_not_go_with_its_server(small: Comp
 
 
 @pytest.mark.parametrize("end", ["delete", "reset"])
-def test_an_image_that_is_done_outlives_its_server(small: ComputeSite, end: str) -> None:
+def test_an_image_that_is_done_outlives_its_server(small: ComputeHarness, end: str) -> None:
     """Whoever sees it active deletes the server, a moment before the job that made the image has ended."""
     name = small.boot()["id"]
     jobs = servers.JOBS.table.name
@@ -89,7 +89,7 @@ def test_an_image_that_is_done_outlives_its_server(small: ComputeSite, end: str)
     assert small.volumes.snapshots == {}
 
 
-def test_what_is_detached_while_it_is_attached_is_not_waited_for(small: ComputeSite) -> None:
+def test_what_is_detached_while_it_is_attached_is_not_waited_for(small: ComputeHarness) -> None:
     """Its machine never has it, so whatever moves the server would wait for minutes."""
     name, volume = small.boot()["id"], small.volumes.add()
     path, nics = f"/servers/{name}/os-volume_attachments", f"/servers/{name}/os-interface"
@@ -106,7 +106,7 @@ def test_what_is_detached_while_it_is_attached_is_not_waited_for(small: ComputeS
     assert len(machine_of(small, name).disks) == 1
 
 
-def test_a_host_that_has_lost_its_memory_reboots_nobody(small: ComputeSite) -> None:
+def test_a_host_that_has_lost_its_memory_reboots_nobody(small: ComputeHarness) -> None:
     """Its data directory was put back to an older copy, say."""
     name = small.boot()["id"]
     small.act(name, "reboot", {"type": "HARD"})
@@ -125,7 +125,7 @@ def test_a_host_that_has_lost_its_memory_reboots_nobody(small: ComputeSite) -> N
 
 
 @pytest.mark.parametrize("lost", [True, False])
-def test_a_server_starts_with_a_disk_that_had_no_way(small: ComputeSite, *, lost: bool) -> None:
+def test_a_server_starts_with_a_disk_that_had_no_way(small: ComputeHarness, *, lost: bool) -> None:
     """Its node has died, or what was done with it has failed. It never starts without: a machine that has found no disk does not look again."""
     name = small.boot()["id"]
     (held,) = small.volumes.attachments
@@ -155,7 +155,7 @@ def test_a_server_starts_with_a_disk_that_had_no_way(small: ComputeSite, *, lost
     assert row["connection"]["data"]["node"] == "node1"
 
 
-def test_reports_of_a_host_are_heard_in_order(small: ComputeSite) -> None:
+def test_reports_of_a_host_are_heard_in_order(small: ComputeHarness) -> None:
     """That a machine is off, heard after that it runs, would stop it."""
     name = small.boot()["id"]
     host = small.show(name)["OS-EXT-SRV-ATTR:host"]
@@ -197,7 +197,9 @@ def test_reports_of_a_host_are_heard_in_order(small: ComputeSite) -> None:
 
 
 @pytest.mark.parametrize("state", ["error", "active"])
-def test_a_state_set_by_hand_ends_a_build_and_keeps_nothing(small: ComputeSite, state: str) -> None:
+def test_a_state_set_by_hand_ends_a_build_and_keeps_nothing(
+    small: ComputeHarness, state: str
+) -> None:
     """A volume of the user's is free again, and nobody can start what was never built."""
     volume = small.volumes.add()
     disks = [
@@ -216,7 +218,7 @@ def test_a_state_set_by_hand_ends_a_build_and_keeps_nothing(small: ComputeSite, 
     assert (small.volumes.attachments, small.networks.ports) == ({}, {})
 
 
-def test_a_state_set_by_hand_leaves_devices_alone(small: ComputeSite) -> None:
+def test_a_state_set_by_hand_leaves_devices_alone(small: ComputeHarness) -> None:
     """What is being attached is attached."""
     name, volume = small.boot()["id"], small.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"
@@ -225,7 +227,7 @@ def test_a_state_set_by_hand_leaves_devices_alone(small: ComputeSite) -> None:
     assert small.volumes.held[volume.id].status == "in-use"
 
 
-def test_a_state_set_by_hand_leaves_room_for_one_server(small: ComputeSite) -> None:
+def test_a_state_set_by_hand_leaves_room_for_one_server(small: ComputeHarness) -> None:
     """Amid a resize, and after one that nobody has confirmed: there is no way back any more for which something would be kept."""
     name = small.boot()["id"]
 
@@ -243,7 +245,7 @@ def test_a_state_set_by_hand_leaves_room_for_one_server(small: ComputeSite) -> N
     assert small.show(name)["flavor"]["original_name"] == "f2"
 
 
-def test_of_two_reboots_the_last_one_counts(small: ComputeSite) -> None:
+def test_of_two_reboots_the_last_one_counts(small: ComputeHarness) -> None:
     """The first one is not waited for any more, so that nobody gives up in its name what the second one wants."""
     name = small.boot()["id"]
     for kind in ("SOFT", "HARD"):
@@ -256,7 +258,7 @@ def test_of_two_reboots_the_last_one_counts(small: ComputeSite) -> None:
     assert [one["message"] for one in done if one["action"] == "reboot"] == [None, "Error"]
 
 
-def test_a_volume_that_is_opened_late_is_not_served_for_ever(small: ComputeSite) -> None:
+def test_a_volume_that_is_opened_late_is_not_served_for_ever(small: ComputeHarness) -> None:
     """Its server was deleted meanwhile, which closed what was not open yet."""
     daemon: Any = small.volumes.service.nodes.exports("")
     plain, asked, late = daemon.open, asyncio.Event(), asyncio.Event()
@@ -280,14 +282,14 @@ def test_a_volume_that_is_opened_late_is_not_served_for_ever(small: ComputeSite)
     assert small.status(name) == "gone"
 
 
-def test_an_order_that_is_given_meanwhile_is_not_forgotten(small: ComputeSite) -> None:
+def test_an_order_that_is_given_meanwhile_is_not_forgotten(small: ComputeHarness) -> None:
     """A volume grows just when a job wants the machine started: the guest hears of both."""
     name = small.boot()["id"]
     plain = small.database.write
 
     async def order(kind: str) -> None:
         async with plain() as db:
-            wish = servers.wish(await servers.get(db, name), "running", kind)
+            wish = servers.power_request_columns(await servers.get(db, name), "running", kind)
             await servers.change(db, small.service, name, **wish)
 
     @contextlib.asynccontextmanager
@@ -308,14 +310,14 @@ def test_an_order_that_is_given_meanwhile_is_not_forgotten(small: ComputeSite) -
     assert small.run(start()) == ["resize_disk", "start"]
 
 
-def claimed(site: ComputeSite) -> int:
+def claimed(site: ComputeHarness) -> int:
     found = site.admin("GET", "/os-hypervisors/statistics", version="2.80").body
     return int(found["hypervisor_statistics"]["vcpus_used"])
 
 
 @pytest.mark.parametrize("resized", [True, False])
 def test_a_state_set_by_hand_ends_a_move_and_keeps_one_claim(
-    small: ComputeSite, *, resized: bool
+    small: ComputeHarness, *, resized: bool
 ) -> None:
     """Nobody can confirm or revert it any more, and hosts would be full of what nobody has."""
     name = small.boot()["id"]
@@ -335,7 +337,7 @@ def test_a_state_set_by_hand_ends_a_move_and_keeps_one_claim(
     assert machine_of(small, name).power == "running"
 
 
-def test_a_reboot_leads_out_of_a_rescue_that_was_ended_by_hand(small: ComputeSite) -> None:
+def test_a_reboot_leads_out_of_a_rescue_that_was_ended_by_hand(small: ComputeHarness) -> None:
     """A server whose state says nothing of a rescue cannot be unrescued."""
     name = small.boot()["id"]
     own = machine_of(small, name).domain.disks
@@ -347,7 +349,7 @@ def test_a_reboot_leads_out_of_a_rescue_that_was_ended_by_hand(small: ComputeSit
     assert len(small.volumes.held) == 1
 
 
-def test_a_state_set_by_hand_ends_a_rebuild_and_its_disk(small: ComputeSite) -> None:
+def test_a_state_set_by_hand_ends_a_rebuild_and_its_disk(small: ComputeHarness) -> None:
     """It would be plugged in beside the old one at the next start, under the same name, and nothing would start any more."""
     name = small.boot()["id"]
     own = machine_of(small, name).domain.disks
@@ -366,7 +368,7 @@ def test_a_state_set_by_hand_ends_a_rebuild_and_its_disk(small: ComputeSite) -> 
 
 @pytest.mark.parametrize("state", ["active", "error"])
 def test_a_shelved_server_whose_state_was_set_by_hand_comes_back(
-    small: ComputeSite, state: str
+    small: ComputeHarness, state: str
 ) -> None:
     """On no host nothing else can be done with it, and its disk is all there."""
     name = small.boot()["id"]
@@ -378,7 +380,7 @@ def test_a_shelved_server_whose_state_was_set_by_hand_comes_back(
     assert [image.name for image in small.images.held.values()] == ["tiny"]
 
 
-def boot_together(site: ComputeSite, *disks: dict[str, Any]) -> list[Reply]:
+def boot_together(site: ComputeHarness, *disks: dict[str, Any]) -> list[Reply]:
     """A server for each disk: all requests have looked up what they name before the first one writes."""
     own = {"boot_index": 0, "uuid": IMAGE, "source_type": "image", "destination_type": "local"}
     writer, asked = site.database._writing, list[asyncio.Task[Any]]()
@@ -397,7 +399,9 @@ def boot_together(site: ComputeSite, *disks: dict[str, Any]) -> list[Reply]:
     return [reply_of(site.run(one)) for one in asked]
 
 
-def test_of_two_servers_with_one_volume_the_second_is_refused_at_once(small: ComputeSite) -> None:
+def test_of_two_servers_with_one_volume_the_second_is_refused_at_once(
+    small: ComputeHarness,
+) -> None:
     """Nothing is left of it, and that it wanted the volume to go with it means nothing."""
     volume = small.volumes.add()
     disk = {"uuid": volume.id, "source_type": "volume", "destination_type": "volume"}

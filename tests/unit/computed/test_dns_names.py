@@ -8,21 +8,21 @@ import pytest
 
 from computed.db import servers
 from core.sql import rows
-from tests.support.compute_harness import IMAGE, NETWORK, ComputeSite
+from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
 
 NEUTRON: dict[str, Any] = {"prefix": "/network/v2.0"}
 
 
-def ports_of(site: ComputeSite, server_id: str) -> list[dict[str, Any]]:
+def ports_of(site: ComputeHarness, server_id: str) -> list[dict[str, Any]]:
     return list(site.call("GET", f"/ports?device_id={server_id}", **NEUTRON).body["ports"])
 
 
-def create_port(site: ComputeSite, dns_name: str) -> str:
+def create_port(site: ComputeHarness, dns_name: str) -> str:
     body = {"port": {"network_id": NETWORK, "dns_name": dns_name}}
     return str(site.call("POST", "/ports", body, **NEUTRON).body["port"]["id"])
 
 
-def test_ports_follow_the_host_name_unless_their_owner_renamed_them(small: ComputeSite) -> None:
+def test_ports_follow_the_host_name_unless_their_owner_renamed_them(small: ComputeHarness) -> None:
     def names() -> list[str]:
         return sorted(port["dns_name"] for port in ports_of(small, server_id))
 
@@ -43,7 +43,7 @@ def test_ports_follow_the_host_name_unless_their_owner_renamed_them(small: Compu
     assert small.call("GET", f"/ports/{own_port}", **NEUTRON).body["port"]["dns_name"] == ""
 
 
-def test_a_port_with_another_name_is_rejected(small: ComputeSite) -> None:
+def test_a_port_with_another_name_is_rejected(small: ComputeHarness) -> None:
     port_id = create_port(small, "db")
     server = {"name": "web", "flavorRef": "1", "imageRef": IMAGE, "networks": [{"port": port_id}]}
     reply = small.call("POST", "/servers", {"server": server})
@@ -58,7 +58,7 @@ def test_a_port_with_another_name_is_rejected(small: ComputeSite) -> None:
 
 @pytest.mark.parametrize("hostname", ["a..b", "a-.b", "x" * 64], ids=["empty", "hyphen", "long"])
 def test_invalid_host_names_from_older_releases_are_not_published(
-    small: ComputeSite, hostname: str
+    small: ComputeHarness, hostname: str
 ) -> None:
     server_id = small.boot(networks="none")["id"]
     small.volumes.do(lambda db: rows.update(db, servers.TABLE, server_id, {"hostname": hostname}))

@@ -13,7 +13,7 @@ from computed.db import servers
 from core.rpc import service_wire as wire
 from core.rpc.service_server import request_of
 from core.sql import rows
-from tests.support.compute_harness import ComputeSite
+from tests.support.compute_harness import ComputeHarness
 from tests.support.identity_harness import reply_of
 
 UEFI = "11111111-0000-4000-8000-000000000002"
@@ -21,7 +21,7 @@ VARIABLES = b"Boot0001: debian" + b"\xff" * 500_000
 
 
 @pytest.fixture
-def name(site: ComputeSite) -> str:
+def name(site: ComputeHarness) -> str:
     """A server with UEFI, whose guest has chosen what to boot from."""
     site.images.add(UEFI, name="uefi", properties={"hw_firmware_type": "uefi"})
     made = str(site.boot(imageRef=UEFI)["id"])
@@ -29,12 +29,12 @@ def name(site: ComputeSite) -> str:
     return made
 
 
-def file_of(site: ComputeSite, name: str) -> Path:
+def file_of(site: ComputeHarness, name: str) -> Path:
     host = site.show(name)["OS-EXT-SRV-ATTR:host"]
     return site.directory / f"files-{host}" / f"{name}.nvram"
 
 
-def test_a_server_that_moves_boots_as_its_guest_wanted(site: ComputeSite, name: str) -> None:
+def test_a_server_that_moves_boots_as_its_guest_wanted(site: ComputeHarness, name: str) -> None:
     before = file_of(site, name)
     assert site.act(name, "migrate", who="admin").status == 202
     assert site.act(name, "confirmResize").status == 204
@@ -42,7 +42,7 @@ def test_a_server_that_moves_boots_as_its_guest_wanted(site: ComputeSite, name: 
     assert file_of(site, name).read_bytes() == VARIABLES
 
 
-def test_a_server_that_was_on_no_host_too(site: ComputeSite, name: str) -> None:
+def test_a_server_that_was_on_no_host_too(site: ComputeHarness, name: str) -> None:
     before = file_of(site, name)
     site.act(name, "shelve")
     before.unlink()  # as the hypervisor does
@@ -50,10 +50,10 @@ def test_a_server_that_was_on_no_host_too(site: ComputeSite, name: str) -> None:
     assert file_of(site, name).read_bytes() == VARIABLES
     site.call("DELETE", f"/servers/{name}")
     site.settle()
-    assert site.volumes.do(lambda db: rows.rows(db, sa.select(servers.FIRMWARE))) == []
+    assert site.volumes.do(lambda db: rows.fetch_all(db, sa.select(servers.FIRMWARE))) == []
 
 
-def test_only_the_host_that_a_server_is_on_speaks_of_it(site: ComputeSite, name: str) -> None:
+def test_only_the_host_that_a_server_is_on_speaks_of_it(site: ComputeHarness, name: str) -> None:
     """One that was given up for dead, and comes back, has old news."""
     here = site.show(name)["OS-EXT-SRV-ATTR:host"]
     for host in site.fakes:
@@ -63,7 +63,7 @@ def test_only_the_host_that_a_server_is_on_speaks_of_it(site: ComputeSite, name:
             assert reply_of(site.run(site.app.handle(request))).status == status
 
 
-def test_what_would_fill_a_host_is_not_unpacked(site: ComputeSite, name: str) -> None:
+def test_what_would_fill_a_host_is_not_unpacked(site: ComputeHarness, name: str) -> None:
     """Another host has packed it; the guest starts without."""
     before = file_of(site, name)
     site.act(name, "shelve")

@@ -13,31 +13,31 @@ from computed.agent.domain_xml import disk_element
 from computed.contract import Domain
 from computed.db import servers
 from core.sql import rows
-from tests.support.compute_harness import IMAGE, NETWORK, ComputeSite
+from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
 
 USER_DATA = b"#cloud-config\n" + b"# padding\n" * 1000
 
 
-def get(site: ComputeSite, server_id: str, path: str) -> Any:
+def get(site: ComputeHarness, server_id: str, path: str) -> Any:
     """Return the metadata service's reply to a guest."""
     port = next(port for port in site.networks.ports.values() if port.device_id == server_id)
     url = f"/metadata/{port.id}/{path}".rstrip("/")
     return site.call("GET", url, who="service", prefix="/compute")
 
 
-def domain_of(site: ComputeSite, server_id: str) -> Domain:
+def domain_of(site: ComputeHarness, server_id: str) -> Domain:
     fake = next(fake for fake in site.fakes.values() if server_id in fake.machines)
     return fake.machines[server_id].domain
 
 
-def drive_of(site: ComputeSite, server_id: str) -> dict[str, bytes]:
+def drive_of(site: ComputeHarness, server_id: str) -> dict[str, bytes]:
     domain = domain_of(site, server_id)
     files = {path: base64.b64decode(text) for path, text in domain.config_drive.items()}
     return files | {copy: files[path] for copy, path in domain.config_drive_copies.items()}
 
 
 @pytest.fixture(scope="module")
-def server(shared: ComputeSite) -> str:
+def server(shared: ComputeHarness) -> str:
     """A server with local disks, a tagged volume, a tagged interface and a config drive."""
     flavor = {"name": "e", "id": "e", "ram": 64, "vcpus": 1, "disk": 1, "swap": 64}
     shared.admin("POST", "/flavors", {"flavor": flavor | {"OS-FLV-EXT-DATA:ephemeral": 1}})
@@ -69,7 +69,7 @@ def server(shared: ComputeSite) -> str:
     ],
 )
 def test_each_openstack_version_has_its_files_and_fields(
-    shared: ComputeSite, server: str, version: str, files: str, fields: str
+    shared: ComputeHarness, server: str, version: str, files: str, fields: str
 ) -> None:
     expected = {"meta_data.json", "user_data", *files.split()}
     assert set(get(shared, server, f"openstack/{version}").raw.decode().split()) == expected
@@ -83,7 +83,7 @@ def test_each_openstack_version_has_its_files_and_fields(
     assert {path.removeprefix(prefix) for path in on_drive} == expected - {"password"}
 
 
-def test_ec2_tree(shared: ComputeSite, server: str) -> None:
+def test_ec2_tree(shared: ComputeHarness, server: str) -> None:
     def text(path: str) -> str:
         return str(get(shared, server, path).raw.decode())
 
@@ -105,7 +105,7 @@ def test_ec2_tree(shared: ComputeSite, server: str) -> None:
         assert "public-keys" not in tree
 
 
-def test_tags_seed_and_vendor_data(shared: ComputeSite, server: str) -> None:
+def test_tags_seed_and_vendor_data(shared: ComputeHarness, server: str) -> None:
     first, second = (get(shared, server, "openstack/latest/meta_data.json").body for _ in range(2))
     disk, nic = first["devices"]
     assert (disk["tags"], disk["serial"] in shared.volumes.held) == (["db"], True)
@@ -115,13 +115,13 @@ def test_tags_seed_and_vendor_data(shared: ComputeSite, server: str) -> None:
     assert get(shared, server, "openstack/latest/vendor_data2.json").body == {"static": {}}
 
 
-def test_desired_state_holds_the_user_data_once(shared: ComputeSite, server: str) -> None:
+def test_desired_state_holds_the_user_data_once(shared: ComputeHarness, server: str) -> None:
     assert list(drive_of(shared, server).values()).count(USER_DATA) > 10
     sent = domain_of(shared, server).config_drive.values()
     assert [base64.b64decode(text) for text in sent].count(USER_DATA) == 1
 
 
-def test_admin_password_is_on_the_config_drive_only(small: ComputeSite) -> None:
+def test_admin_password_is_on_the_config_drive_only(small: ComputeHarness) -> None:
     def on_drive() -> str:
         document = drive_of(small, server_id)["openstack/latest/meta_data.json"]
         return str(json.loads(document)["admin_pass"])
@@ -142,7 +142,7 @@ def test_admin_password_is_on_the_config_drive_only(small: ComputeSite) -> None:
     assert stored(small.begin(adminPass="unused"))["drive_secrets"] is None
 
 
-def test_passwords_are_encrypted_in_the_database(small: ComputeSite) -> None:
+def test_passwords_are_encrypted_in_the_database(small: ComputeHarness) -> None:
     server_id = small.boot(config_drive=True, adminPass="admin-secret")["id"]
     small.act(server_id, "rescue", {"adminPass": "rescue-secret"})
     for table in tables.metadata.sorted_tables:
@@ -151,7 +151,7 @@ def test_passwords_are_encrypted_in_the_database(small: ComputeSite) -> None:
         assert "rescue-secret" not in stored
 
 
-def test_a_server_starts_without_secrets_that_do_not_decrypt(small: ComputeSite) -> None:
+def test_a_server_starts_without_secrets_that_do_not_decrypt(small: ComputeHarness) -> None:
     victim, thief = (small.boot(config_drive=True)["id"] for _ in range(2))
     sealed = small.volumes.do(lambda db: servers.get(db, victim))["drive_secrets"]
     small.act(thief, "os-stop")
@@ -161,14 +161,14 @@ def test_a_server_starts_without_secrets_that_do_not_decrypt(small: ComputeSite)
     assert "admin_pass" not in json.loads(drive_of(small, thief)["openstack/latest/meta_data.json"])
 
 
-def test_an_image_with_a_virtio_cdrom_bus_boots(small: ComputeSite) -> None:
+def test_an_image_with_a_virtio_cdrom_bus_boots(small: ComputeHarness) -> None:
     image_id = "11111111-0000-4000-8000-0000000000ab"
     small.images.add(image_id, name="guest", properties={"hw_cdrom_bus": "virtio"})
     server_id = small.boot(imageRef=image_id, config_drive=True)["id"]
     assert domain_of(small, server_id).config_drive_bus == "scsi"
 
 
-def test_disks_from_older_releases_keep_their_serial_number(small: ComputeSite) -> None:
+def test_disks_from_older_releases_keep_their_serial_number(small: ComputeHarness) -> None:
     def serial() -> Any:
         return disk_element(domain_of(small, server_id).disks[0]).findtext("serial")
 

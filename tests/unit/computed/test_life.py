@@ -9,10 +9,10 @@ import pytest
 from computed.db import servers
 from computed.states import status_of
 from core.errors import Refused
-from tests.support.compute_harness import IMAGE, NETWORK, ComputeSite
+from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
 
 
-def machines(site: ComputeSite) -> dict[str, str]:
+def machines(site: ComputeHarness) -> dict[str, str]:
     return {
         name: machine.power
         for fake in site.fakes.values()
@@ -20,7 +20,9 @@ def machines(site: ComputeSite) -> dict[str, str]:
     }
 
 
-def test_a_server_boots_with_its_own_disk_and_a_port_and_leaves_nothing(site: ComputeSite) -> None:
+def test_a_server_boots_with_its_own_disk_and_a_port_and_leaves_nothing(
+    site: ComputeHarness,
+) -> None:
     """Volume, attachment, port and claim are made, shown or hidden, and given back."""
     row = site.boot(metadata={"a": "b"}, tags=["t"])
     assert row["status"] == "ACTIVE"
@@ -39,7 +41,7 @@ def test_a_server_boots_with_its_own_disk_and_a_port_and_leaves_nothing(site: Co
     assert usage["hypervisor_statistics"]["vcpus_used"] == 0
 
 
-def test_power_goes_where_it_is_told(small: ComputeSite) -> None:
+def test_power_goes_where_it_is_told(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     for action, body, status in (
         ("os-stop", None, "SHUTOFF"),
@@ -60,7 +62,7 @@ def test_power_goes_where_it_is_told(small: ComputeSite) -> None:
     assert "vm_state active" in refused.body["conflictingRequest"]["message"]
 
 
-def test_a_guest_that_powers_itself_off_is_shown_so_and_stays_off(small: ComputeSite) -> None:
+def test_a_guest_that_powers_itself_off_is_shown_so_and_stays_off(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     fake = next(fake for fake in small.fakes.values() if name in fake.machines)
     fake.machines[name].power = "stopped"
@@ -71,7 +73,7 @@ def test_a_guest_that_powers_itself_off_is_shown_so_and_stays_off(small: Compute
     assert fake.machines[name].power == "stopped"
 
 
-def test_no_valid_host_tells_which_host_lacked_how_much(small: ComputeSite) -> None:
+def test_no_valid_host_tells_which_host_lacked_how_much(small: ComputeHarness) -> None:
     sizes = {"name": "big", "id": "9", "ram": 65536, "vcpus": 2, "disk": 1}
     small.admin("POST", "/flavors", {"flavor": sizes})
     small.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"ram": -1}})
@@ -85,7 +87,7 @@ def test_no_valid_host_tells_which_host_lacked_how_much(small: ComputeSite) -> N
     assert {one["filter"] for one in why["reasons"]} == {"room"}
 
 
-def test_no_address_left_gives_everything_back(site: ComputeSite) -> None:
+def test_no_address_left_gives_everything_back(site: ComputeHarness) -> None:
     site.networks.fill()
     row = site.boot()
     assert row["status"] == "ERROR"
@@ -94,7 +96,7 @@ def test_no_address_left_gives_everything_back(site: ComputeSite) -> None:
     assert machines(site) == {}
 
 
-def test_a_volume_is_plugged_in_and_out(small: ComputeSite) -> None:
+def test_a_volume_is_plugged_in_and_out(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     volume = small.volumes.add(size_gb=3)
     path = f"/servers/{name}/os-volume_attachments"
@@ -111,7 +113,7 @@ def test_a_volume_is_plugged_in_and_out(small: ComputeSite) -> None:
     assert len(fake.machines[name].disks) == 1
 
 
-def test_an_interface_is_plugged_in_and_out(small: ComputeSite) -> None:
+def test_an_interface_is_plugged_in_and_out(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     path = f"/servers/{name}/os-interface"
     reply = small.call("POST", path, {"interfaceAttachment": {"net_id": NETWORK}})
@@ -125,7 +127,7 @@ def test_an_interface_is_plugged_in_and_out(small: ComputeSite) -> None:
     assert len(small.show(name)["addresses"]["private"]) == 1
 
 
-def test_a_resize_keeps_the_way_back_until_it_is_confirmed(site: ComputeSite) -> None:
+def test_a_resize_keeps_the_way_back_until_it_is_confirmed(site: ComputeHarness) -> None:
     name = site.boot()["id"]
     assert site.act(name, "resize", {"flavorRef": "2"}).status == 202
     assert site.status(name) == "VERIFY_RESIZE"
@@ -145,7 +147,7 @@ def test_a_resize_keeps_the_way_back_until_it_is_confirmed(site: ComputeSite) ->
     assert len(machines(site)) == 1
 
 
-def test_a_larger_flavor_enlarges_the_disk(small: ComputeSite) -> None:
+def test_a_larger_flavor_enlarges_the_disk(small: ComputeHarness) -> None:
     """Which stays as large when the way back is taken."""
     sizes = {"name": "large", "id": "9", "ram": 64, "vcpus": 1, "disk": 7}
     small.admin("POST", "/flavors", {"flavor": sizes})
@@ -158,7 +160,7 @@ def test_a_larger_flavor_enlarges_the_disk(small: ComputeSite) -> None:
     assert [one.size_gb for one in small.volumes.held.values()] == [7]
 
 
-def test_a_larger_flavor_brings_the_disks_that_it_promises(small: ComputeSite) -> None:
+def test_a_larger_flavor_brings_the_disks_that_it_promises(small: ComputeHarness) -> None:
     """Beside the root: those that are there grow, others come, and none is made twice."""
     for flavor_id, ephemeral, swap in (("7", 1, 0), ("8", 3, 512), ("9", 2, 0)):
         sizes = {"name": flavor_id, "id": flavor_id, "ram": 64, "vcpus": 1, "disk": 1}
@@ -183,7 +185,9 @@ def test_a_larger_flavor_brings_the_disks_that_it_promises(small: ComputeSite) -
 
 
 @pytest.mark.parametrize("given", [None, {"host": None}])
-def test_a_cold_migration_moves_a_server_and_copies_no_disk(small: ComputeSite, given: Any) -> None:
+def test_a_cold_migration_moves_a_server_and_copies_no_disk(
+    small: ComputeHarness, given: Any
+) -> None:
     row = small.boot()
     name, before = row["id"], row["OS-EXT-SRV-ATTR:host"]
     volumes = set(small.volumes.held)
@@ -197,7 +201,7 @@ def test_a_cold_migration_moves_a_server_and_copies_no_disk(small: ComputeSite, 
     assert name not in small.fakes[before].machines
 
 
-def test_rescue_and_back(small: ComputeSite) -> None:
+def test_rescue_and_back(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     assert small.act(name, "rescue", {}).status == 200
     assert small.status(name) == "RESCUE"
@@ -210,7 +214,7 @@ def test_rescue_and_back(small: ComputeSite) -> None:
     assert len(small.volumes.held) == 1
 
 
-def test_a_rebuild_gives_a_fresh_disk_and_keeps_the_port(small: ComputeSite) -> None:
+def test_a_rebuild_gives_a_fresh_disk_and_keeps_the_port(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     before, ports = set(small.volumes.held), set(small.networks.ports)
     assert small.act(name, "rebuild", {"imageRef": IMAGE, "name": "new"}).status == 202
@@ -221,7 +225,7 @@ def test_a_rebuild_gives_a_fresh_disk_and_keeps_the_port(small: ComputeSite) -> 
     assert set(small.networks.ports) == ports
 
 
-def test_a_machine_has_the_hardware_that_its_image_has_drivers_for(small: ComputeSite) -> None:
+def test_a_machine_has_the_hardware_that_its_image_has_drivers_for(small: ComputeHarness) -> None:
     """And another one after a rebuild; what no machine has is refused."""
     old, odd = (f"11111111-0000-4000-8000-{n:012}" for n in (3, 4))
     small.images.add(old, name="old", properties={"hw_disk_bus": "sata", "hw_vif_model": "e1000"})
@@ -256,7 +260,7 @@ def test_a_machine_has_the_hardware_that_its_image_has_drivers_for(small: Comput
     ],
 )
 def test_hardware_that_no_machine_has_is_refused_at_once(
-    small: ComputeSite, properties: dict[str, str]
+    small: ComputeHarness, properties: dict[str, str]
 ) -> None:
     """At every way to a machine: it would be tried for a quarter of an hour, or be less than was asked for."""
     name, odd = small.boot()["id"], "11111111-0000-4000-8000-000000000003"
@@ -275,7 +279,7 @@ def test_hardware_that_no_machine_has_is_refused_at_once(
         assert small.call("POST", f"/servers/{name}/action", rescue).status == 400
 
 
-def test_a_rebuild_that_fails_leaves_the_machine_that_its_disk_needs(small: ComputeSite) -> None:
+def test_a_rebuild_that_fails_leaves_the_machine_that_its_disk_needs(small: ComputeHarness) -> None:
     """Not one with the firmware that the other image asks for."""
     name, other = small.boot()["id"], "11111111-0000-4000-8000-000000000002"
     small.images.add(other, name="other", properties={"hw_firmware_type": "uefi"})
@@ -290,7 +294,7 @@ def test_a_rebuild_that_fails_leaves_the_machine_that_its_disk_needs(small: Comp
     assert machine.domain.firmware == ""
 
 
-def test_shelved_servers_are_on_no_host_and_come_back(site: ComputeSite) -> None:
+def test_shelved_servers_are_on_no_host_and_come_back(site: ComputeHarness) -> None:
     name = site.boot()["id"]
     assert site.act(name, "shelve").status == 202
     row = site.show(name)
@@ -302,7 +306,7 @@ def test_shelved_servers_are_on_no_host_and_come_back(site: ComputeSite) -> None
     assert [image.name for image in site.images.held.values()] == ["tiny"]
 
 
-def test_a_shelved_server_goes_with_its_image(small: ComputeSite) -> None:
+def test_a_shelved_server_goes_with_its_image(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     small.act(name, "shelve")
     small.call("DELETE", f"/servers/{name}")
@@ -312,7 +316,7 @@ def test_a_shelved_server_goes_with_its_image(small: ComputeSite) -> None:
     assert small.volumes.held == {}
 
 
-def test_an_image_of_a_server_is_filled_and_its_snapshot_goes(small: ComputeSite) -> None:
+def test_an_image_of_a_server_is_filled_and_its_snapshot_goes(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     reply = small.act(name, "createImage", {"name": "kept"})
     assert reply.status == 202
@@ -321,7 +325,7 @@ def test_an_image_of_a_server_is_filled_and_its_snapshot_goes(small: ComputeSite
     assert small.status(name) == "ACTIVE"
 
 
-def test_an_image_that_is_protected_outlives_what_it_was_made_for(small: ComputeSite) -> None:
+def test_an_image_that_is_protected_outlives_what_it_was_made_for(small: ComputeHarness) -> None:
     """The rota of backups takes the next one, and a server that comes back leaves its image where it is."""
     name = small.boot()["id"]
 
@@ -341,7 +345,9 @@ def test_an_image_that_is_protected_outlives_what_it_was_made_for(small: Compute
     assert shelved in small.images.held
 
 
-def test_a_volume_that_could_not_be_enlarged_goes_where_its_server_goes(small: ComputeSite) -> None:
+def test_a_volume_that_could_not_be_enlarged_goes_where_its_server_goes(
+    small: ComputeHarness,
+) -> None:
     """It is what it was; one that the flavor promises larger is tried again."""
     name, volume = small.boot()["id"], small.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"
@@ -362,7 +368,7 @@ def refuse(*_: object) -> Any:
     raise Refused("Broken", "the daemon cannot")
 
 
-def test_a_server_that_could_not_be_resized_can_be_saved_and_shelved(small: ComputeSite) -> None:
+def test_a_server_that_could_not_be_resized_can_be_saved_and_shelved(small: ComputeHarness) -> None:
     """Its own disk is what it was, and its user, who does not see it, could take no mark from it."""
     name = small.boot()["id"]
     daemon: Any = small.volumes.service.nodes.exports("")
@@ -376,7 +382,7 @@ def test_a_server_that_could_not_be_resized_can_be_saved_and_shelved(small: Comp
     assert small.status(name) == "SHELVED_OFFLOADED"
 
 
-def stranded(site: ComputeSite, **attributes: Any) -> str:
+def stranded(site: ComputeHarness, **attributes: Any) -> str:
     """A server that has left one host and never came to the next."""
     name: str = site.boot(**attributes)["id"]
     site.steps.meanwhile["export.close"] = refuse
@@ -391,7 +397,7 @@ def stranded(site: ComputeSite, **attributes: Any) -> str:
     [("rescue", "rescue_image_ref", "RESCUE"), ("rebuild", "imageRef", "ACTIVE")],
 )
 def test_a_server_whose_move_has_failed_is_rescued_and_rebuilt(
-    small: ComputeSite, action: str, key: str, end: str, *, on_volume: bool
+    small: ComputeHarness, action: str, key: str, end: str, *, on_volume: bool
 ) -> None:
     """On the host that it was to go to, which has not heard of it yet, and with all of its disks."""
     root = {"boot_index": 0, "uuid": IMAGE, "source_type": "image", "destination_type": "local"}
@@ -406,7 +412,7 @@ def test_a_server_whose_move_has_failed_is_rescued_and_rebuilt(
     assert {one["connection"]["at"] for one in small.volumes.rows(servers.DISKS)} == {host}
 
 
-def test_a_server_whose_move_has_failed_takes_volumes_and_is_shelved(small: ComputeSite) -> None:
+def test_a_server_whose_move_has_failed_takes_volumes_and_is_shelved(small: ComputeHarness) -> None:
     """Once it has been stopped, it is as any other that is off, though it has no machine."""
     name, volume = stranded(small), small.volumes.add()
     small.act(name, "os-stop")
@@ -420,7 +426,7 @@ def test_a_server_whose_move_has_failed_takes_volumes_and_is_shelved(small: Comp
     assert small.status(name) == "ACTIVE"
 
 
-def test_a_server_is_evacuated_from_a_host_that_died(small: ComputeSite) -> None:
+def test_a_server_is_evacuated_from_a_host_that_died(small: ComputeHarness) -> None:
     row = small.boot()
     name, dead = row["id"], row["OS-EXT-SRV-ATTR:host"]
     refused = small.act(name, "evacuate", {}, who="admin", version="2.90")
@@ -435,7 +441,7 @@ def test_a_server_is_evacuated_from_a_host_that_died(small: ComputeSite) -> None
 
 
 def test_an_address_rests_for_the_dead_host_of_a_server_that_is_deleted_on_its_way(
-    small: ComputeSite,
+    small: ComputeHarness,
 ) -> None:
     """The host that it was to be evacuated to has no machine with that port; the one that is cut off may."""
     row = small.boot()
@@ -454,7 +460,7 @@ def test_an_address_rests_for_the_dead_host_of_a_server_that_is_deleted_on_its_w
     assert small.networks.add().addresses[0][1] != row["addresses"]["private"][0]["addr"]
 
 
-def test_the_port_of_a_shelved_server_is_on_no_host(small: ComputeSite) -> None:
+def test_the_port_of_a_shelved_server_is_on_no_host(small: ComputeHarness) -> None:
     """It stays the server's, with its address, and comes to the next host with it."""
     row = small.boot()
     name = row["id"]
@@ -475,7 +481,7 @@ def test_the_port_of_a_shelved_server_is_on_no_host(small: ComputeSite) -> None:
 
 @pytest.mark.parametrize(("action", "body"), [("createImage", {"name": "i"}), ("shelve", None)])
 def test_an_image_that_comes_to_nothing_leaves_no_snapshot(
-    small: ComputeSite, action: str, body: object
+    small: ComputeHarness, action: str, body: object
 ) -> None:
     """Also when the attempt that fails is the one that has taken it."""
     name = small.boot()["id"]
@@ -486,7 +492,7 @@ def test_an_image_that_comes_to_nothing_leaves_no_snapshot(
     assert small.volumes.snapshots == {}
 
 
-def test_two_requests_cannot_both_take_the_last_of_a_quota(small: ComputeSite) -> None:
+def test_two_requests_cannot_both_take_the_last_of_a_quota(small: ComputeHarness) -> None:
     small.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"instances": 1}})
     small.begin()
     body = {"server": {"name": "b", "flavorRef": "1", "imageRef": IMAGE, "networks": "none"}}
@@ -495,7 +501,7 @@ def test_two_requests_cannot_both_take_the_last_of_a_quota(small: ComputeSite) -
     assert "Quota exceeded for instances" in refused.body["forbidden"]["message"]
 
 
-def test_a_group_has_no_more_members_than_it_may(small: ComputeSite) -> None:
+def test_a_group_has_no_more_members_than_it_may(small: ComputeHarness) -> None:
     """Also when they are asked for together."""
     small.admin("PUT", f"/os-quota-sets/{'d' * 32}", {"quota_set": {"server_group_members": 1}})
     body = {"server_group": {"name": "few", "policy": "affinity"}}
@@ -505,7 +511,7 @@ def test_a_group_has_no_more_members_than_it_may(small: ComputeSite) -> None:
     assert small.call("POST", "/servers", asked).status == 403
 
 
-def test_affinity_and_its_opposite(small: ComputeSite) -> None:
+def test_affinity_and_its_opposite(small: ComputeHarness) -> None:
     made = {}
     for policy in ("affinity", "anti-affinity"):
         body = {"server_group": {"name": policy, "policy": policy}}
@@ -517,7 +523,7 @@ def test_affinity_and_its_opposite(small: ComputeSite) -> None:
     assert "of its group are there already" in apart[2]["fault"]["message"]
 
 
-def test_a_server_that_never_had_a_host_is_gone_when_that_is_answered(site: ComputeSite) -> None:
+def test_a_server_that_never_had_a_host_is_gone_when_that_is_answered(site: ComputeHarness) -> None:
     """Programs that wait for its end would take the error that it was in for a removal that failed."""
     sizes = {"name": "huge", "id": "9", "ram": 900_000, "vcpus": 1, "disk": 1}
     site.admin("POST", "/flavors", {"flavor": sizes})
@@ -535,7 +541,7 @@ def test_a_server_that_never_had_a_host_is_gone_when_that_is_answered(site: Comp
     assert [one["action"] for one in done] == ["delete", "create"]
 
 
-def test_no_step_of_an_action_looks_like_its_end(small: ComputeSite) -> None:
+def test_no_step_of_an_action_looks_like_its_end(small: ComputeHarness) -> None:
     """Clients wait for a status: until nothing is being done any more, it is the action's own."""
     name = small.boot()["id"]
     small.watch()
@@ -550,7 +556,7 @@ def test_no_step_of_an_action_looks_like_its_end(small: ComputeSite) -> None:
         assert small.status(name) == after
 
 
-def test_a_server_shows_what_its_ports_and_networks_are_now(small: ComputeSite) -> None:
+def test_a_server_shows_what_its_ports_and_networks_are_now(small: ComputeHarness) -> None:
     """Not what they were when it was made: groups are changed, and networks renamed, by Networking alone."""
     name = small.boot()["id"]
     assert small.show(name)["security_groups"] == [{"name": "default"}]
@@ -568,7 +574,7 @@ def test_a_server_shows_what_its_ports_and_networks_are_now(small: ComputeSite) 
     assert list(small.call("GET", f"/servers/{name}/ips").body["addresses"]) == ["renamed"]
 
 
-def test_an_action_gives_a_guest_the_time_that_its_image_says(small: ComputeSite) -> None:
+def test_an_action_gives_a_guest_the_time_that_its_image_says(small: ComputeHarness) -> None:
     """A reboot that is given up while the guest is still going down leaves it off."""
     slow = "11111111-0000-4000-8000-000000000002"
     small.images.add(slow, name="slow", properties={"os_shutdown_timeout": "900"})
@@ -581,7 +587,7 @@ def test_an_action_gives_a_guest_the_time_that_its_image_says(small: ComputeSite
     assert small.status(name) == "ACTIVE"
 
 
-def test_a_guest_hears_that_its_volume_has_grown(small: ComputeSite) -> None:
+def test_a_guest_hears_that_its_volume_has_grown(small: ComputeHarness) -> None:
     """Without anybody asking Compute; the record of it is found like any other."""
     name, volume = small.boot()["id"], small.volumes.add()
     path = f"/servers/{name}/os-volume_attachments"

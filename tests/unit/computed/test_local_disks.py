@@ -12,12 +12,12 @@ from blockd.operations.filesystems import Filesystem, format_volume
 from cli.main import find_system_tools
 from computed.db import servers
 from core.errors import Refused
-from tests.support.compute_harness import IMAGE, ComputeSite
+from tests.support.compute_harness import IMAGE, ComputeHarness
 
 MIB = 1 << 20
 
 
-def add_flavor(site: ComputeSite, name: str, ephemeral_gb: int, swap_mb: int) -> None:
+def add_flavor(site: ComputeHarness, name: str, ephemeral_gb: int, swap_mb: int) -> None:
     flavor = {"name": name, "id": name, "ram": 64, "vcpus": 1, "disk": 1, "swap": swap_mb}
     site.admin("POST", "/flavors", {"flavor": flavor | {"OS-FLV-EXT-DATA:ephemeral": ephemeral_gb}})
 
@@ -27,16 +27,16 @@ def local(guest_format: str, size: int) -> dict[str, Any]:
     return {**kind, "guest_format": guest_format, "volume_size": size}
 
 
-def volume_ids(site: ComputeSite) -> dict[str, str]:
+def volume_ids(site: ComputeHarness) -> dict[str, str]:
     return {disk["device"]: disk["volume_id"] for disk in site.volumes.rows(servers.DISKS)}
 
 
-def head(site: ComputeSite, device: str) -> bytes:
+def head(site: ComputeHarness, device: str) -> bytes:
     view = site.run(site.volumes.engine.view(volume_ids(site)[device]))
     return bytes(site.run(view.read(0, MIB)))
 
 
-def probe(site: ComputeSite, device: str) -> tuple[str, str]:
+def probe(site: ComputeHarness, device: str) -> tuple[str, str]:
     """Return the type and label that blkid finds on a disk."""
     find_system_tools()
     path = Path(site.directory, "probe")
@@ -48,12 +48,12 @@ def probe(site: ComputeSite, device: str) -> tuple[str, str]:
     return values["TYPE"], values.get("LABEL") or values.get("LABEL_FATBOOT", "")
 
 
-def swap_mb(site: ComputeSite, device: str) -> int:
+def swap_mb(site: ComputeHarness, device: str) -> int:
     last_page = int.from_bytes(head(site, device)[1028:1032], "little")
     return (last_page + 1) * 4096 // MIB
 
 
-def test_flavor_disks_are_formatted_and_resize_keeps_ephemeral_data(small: ComputeSite) -> None:
+def test_flavor_disks_are_formatted_and_resize_keeps_ephemeral_data(small: ComputeHarness) -> None:
     add_flavor(small, "before", 1, 64)
     add_flavor(small, "after", 2, 128)
     server_id = small.boot(flavorRef="before")["id"]
@@ -67,7 +67,7 @@ def test_flavor_disks_are_formatted_and_resize_keeps_ephemeral_data(small: Compu
     assert len(small.volumes.held) == 3
 
 
-def test_mappings_choose_the_format_and_come_before_volumes(small: ComputeSite) -> None:
+def test_mappings_choose_the_format_and_come_before_volumes(small: ComputeHarness) -> None:
     add_flavor(small, "e", 2, 64)
     volume = {"source_type": "blank", "destination_type": "volume", "volume_size": 1}
     cdrom = volume | {"device_type": "cdrom"}
@@ -92,7 +92,7 @@ def test_mappings_choose_the_format_and_come_before_volumes(small: ComputeSite) 
     ],
 )
 def test_unsupported_mappings_are_rejected(
-    shared: ComputeSite, mappings: list[dict[str, Any]], message: str
+    shared: ComputeHarness, mappings: list[dict[str, Any]], message: str
 ) -> None:
     add_flavor(shared, "e", 1, 64)
     server = {"name": "a", "flavorRef": "e", "imageRef": IMAGE, "networks": "none"}
@@ -101,7 +101,7 @@ def test_unsupported_mappings_are_rejected(
     assert (reply.status, message in reply.body["badRequest"]["message"]) == (400, True)
 
 
-def test_a_repeated_job_does_not_format_a_volume_in_use(shared: ComputeSite) -> None:
+def test_a_repeated_job_does_not_format_a_volume_in_use(shared: ComputeHarness) -> None:
     engine = shared.volumes.engine
 
     async def scenario() -> None:

@@ -9,8 +9,8 @@ from hypothesis import strategies as st
 
 from computed.placement.candidates import Group, Offer, candidates
 from computed.scheduler import filters
-from computed.scheduler.filters import Ask, HostView, Stock
-from tests.support.compute_harness import ComputeSite
+from computed.scheduler.filters import HostView, Inventory, RequestSpec
+from tests.support.compute_harness import ComputeHarness
 from tests.support.identity_harness import Reply
 
 OTHER = "11111111-0000-4000-8000-000000000002"
@@ -20,7 +20,7 @@ CONSUMER = "88888888-0000-4000-8000-000000000001"
 class Placement:
     """Calls of the Placement API of a site."""
 
-    def __init__(self, site: ComputeSite) -> None:
+    def __init__(self, site: ComputeHarness) -> None:
         self._site = site
 
     def __call__(
@@ -30,7 +30,7 @@ class Placement:
         return self._site.call(method, path, body, who=who, version=version, prefix="/placement")
 
 
-def test_hosts_are_providers_and_servers_consumers(small: ComputeSite) -> None:
+def test_hosts_are_providers_and_servers_consumers(small: ComputeHarness) -> None:
     ask = Placement(small)
     name = small.boot()["id"]
     found = ask("GET", "/resource_providers").body["resource_providers"]
@@ -44,7 +44,7 @@ def test_hosts_are_providers_and_servers_consumers(small: ComputeSite) -> None:
     assert ask("GET", "/resource_providers", who="demo").status == 403
 
 
-def test_who_is_late_is_refused(site: ComputeSite) -> None:
+def test_who_is_late_is_refused(site: ComputeHarness) -> None:
     ask = Placement(site)
     made = ask("POST", "/resource_providers", {"name": "shelf"}).body
     path = f"/resource_providers/{made['uuid']}/inventories"
@@ -72,7 +72,7 @@ def test_who_is_late_is_refused(site: ComputeSite) -> None:
     assert ask("DELETE", f"/resource_providers/{made['uuid']}").status == 204
 
 
-def test_candidates_are_asked_for_by_resources_and_traits(small: ComputeSite) -> None:
+def test_candidates_are_asked_for_by_resources_and_traits(small: ComputeHarness) -> None:
     ask = Placement(small)
     small.add_host("able", traits=("HW_CPU_X86_AVX2",))
     path = "/allocation_candidates?resources=VCPU:1,MEMORY_MB:512"
@@ -84,7 +84,7 @@ def test_candidates_are_asked_for_by_resources_and_traits(small: ComputeSite) ->
     assert ask("GET", "/allocation_candidates?resources=VCPU").status == 400
 
 
-def test_traits_and_classes_of_ones_own(small: ComputeSite) -> None:
+def test_traits_and_classes_of_ones_own(small: ComputeHarness) -> None:
     ask = Placement(small)
     assert ask("PUT", "/traits/CUSTOM_GOLD").status == 201
     assert ask("PUT", "/traits/CUSTOM_GOLD").status == 204
@@ -95,19 +95,19 @@ def test_traits_and_classes_of_ones_own(small: ComputeSite) -> None:
 
 
 def host(name: str, room: int, **columns: Any) -> HostView:
-    stocks = {"VCPU": Stock(64, 0), "MEMORY_MB": Stock(1000, 1000 - room)}
+    stocks = {"VCPU": Inventory(64, 0), "MEMORY_MB": Inventory(1000, 1000 - room)}
     return HostView(name, name, "nova", columns.pop("alive", True), True, stocks, **columns)
 
 
 def test_reasons_name_host_filter_and_amount() -> None:
     hosts = [host("a", 100), host("b", 900, alive=False), host("c", 700), host("d", 800)]
-    verdict = filters.choose(hosts, Ask({"MEMORY_MB": 612}))
+    verdict = filters.choose(hosts, RequestSpec({"MEMORY_MB": 612}))
     assert verdict.host is not None
     assert verdict.host.name == "d"
     said = {one[0]: one[2] for one in verdict.reasons}
     assert said["a"] == "MB of RAM short by 512"
     assert said["b"] == "it is down"
-    nobody = filters.choose(hosts, Ask({"MEMORY_MB": 2000}))
+    nobody = filters.choose(hosts, RequestSpec({"MEMORY_MB": 2000}))
     assert nobody.host is None
     assert nobody.summary().startswith("No valid host was found. a: ")
 
@@ -119,7 +119,7 @@ def test_reasons_name_host_filter_and_amount() -> None:
 )
 def test_the_choice_fits_and_is_found_when_there_is_one(rooms: list[int], wanted: int) -> None:
     hosts = [host(f"h{at}", room) for at, room in enumerate(rooms)]
-    verdict = filters.choose(hosts, Ask({"MEMORY_MB": wanted}))
+    verdict = filters.choose(hosts, RequestSpec({"MEMORY_MB": wanted}))
     assert (verdict.host is None) == (max(rooms) < wanted)
     assert len(verdict.reasons) == len(hosts)
     if verdict.host is not None:
@@ -130,7 +130,9 @@ def test_the_choice_fits_and_is_found_when_there_is_one(rooms: list[int], wanted
 @given(rooms=st.lists(st.integers(0, 8), min_size=1, max_size=4), wanted=st.integers(1, 8))
 def test_candidates_never_exceed_what_is_there(rooms: list[int], wanted: int) -> None:
     offers = [
-        Offer(f"p{at}", "root", None, {"VCPU": Stock(room, 0)}, {}, {}, frozenset(), frozenset())
+        Offer(
+            f"p{at}", "root", None, {"VCPU": Inventory(room, 0)}, {}, {}, frozenset(), frozenset()
+        )
         for at, room in enumerate(rooms)
     ]
     groups = [Group("_a", {"VCPU": wanted}), Group("_b", {"VCPU": wanted})]
@@ -141,7 +143,7 @@ def test_candidates_never_exceed_what_is_there(rooms: list[int], wanted: int) ->
             assert not isolate or len(one.amounts) == 2
 
 
-def test_what_only_some_servers_ask_for_is_read_for_them(site: ComputeSite) -> None:
+def test_what_only_some_servers_ask_for_is_read_for_them(site: ComputeHarness) -> None:
     """Traits, the kind of hypervisor and aggregates decide although most schedules do not look at them."""
     site.add_host("able", traits=("HW_CPU_X86_AVX2",))
     site.add_host("other", hypervisor_type="other")

@@ -8,7 +8,7 @@ import pytest
 
 from computed.agent.fake_hypervisor import FakeHypervisor
 from core.errors import Refused, Unavailable
-from tests.support.compute_harness import ComputeSite
+from tests.support.compute_harness import ComputeHarness
 
 AGENT = {"hw_qemu_guest_agent": "yes"}
 REQUIRED = {**AGENT, "os_require_quiesce": "yes"}
@@ -19,7 +19,7 @@ both_backings = pytest.mark.parametrize("on_volumes", [False, True], ids=["image
 class Server:
     """A running server. `frozen_at_snapshot` has the guest's state at each volume snapshot."""
 
-    def __init__(self, site: ComputeSite, properties: dict[str, str], on_volumes: bool) -> None:
+    def __init__(self, site: ComputeHarness, properties: dict[str, str], on_volumes: bool) -> None:
         self.site = site
         site.images.add(IMAGE, name="guest", properties=properties)
         attributes: dict[str, Any] = {"imageRef": IMAGE}
@@ -52,7 +52,7 @@ class Server:
 
 
 @both_backings
-def test_snapshots_are_taken_while_frozen(small: ComputeSite, on_volumes: bool) -> None:
+def test_snapshots_are_taken_while_frozen(small: ComputeHarness, on_volumes: bool) -> None:
     server = Server(small, AGENT, on_volumes)
     assert server.save() == "active"
     if not on_volumes:
@@ -64,7 +64,7 @@ def test_snapshots_are_taken_while_frozen(small: ComputeSite, on_volumes: bool) 
 @both_backings
 @pytest.mark.parametrize(("properties", "status"), [(AGENT, "active"), (REQUIRED, "deleted")])
 def test_an_unresponsive_agent_fails_only_a_required_quiesce(
-    small: ComputeSite, on_volumes: bool, properties: dict[str, str], status: str
+    small: ComputeHarness, on_volumes: bool, properties: dict[str, str], status: str
 ) -> None:
     server = Server(small, properties, on_volumes)
     server.host.failing["freeze"] = Unavailable("NoAgent", "the guest agent does not respond")
@@ -74,7 +74,7 @@ def test_an_unresponsive_agent_fails_only_a_required_quiesce(
 
 
 @both_backings
-def test_a_failed_snapshot_thaws_the_guest(small: ComputeSite, on_volumes: bool) -> None:
+def test_a_failed_snapshot_thaws_the_guest(small: ComputeHarness, on_volumes: bool) -> None:
     def fail() -> None:
         raise Refused("Broken", "the volume cannot be flushed")
 
@@ -85,13 +85,13 @@ def test_a_failed_snapshot_thaws_the_guest(small: ComputeSite, on_volumes: bool)
     assert not server.machine.frozen
 
 
-def test_a_freeze_that_ends_early_fails_a_required_quiesce(small: ComputeSite) -> None:
+def test_a_freeze_that_ends_early_fails_a_required_quiesce(small: ComputeHarness) -> None:
     server = Server(small, REQUIRED, on_volumes=False)
     server.at_snapshot = lambda: setattr(server.machine, "frozen", False)
     assert server.save() == "deleted"
 
 
-def test_required_quiesce_without_an_agent_needs_a_stopped_server(small: ComputeSite) -> None:
+def test_required_quiesce_without_an_agent_needs_a_stopped_server(small: ComputeHarness) -> None:
     server = Server(small, {"os_require_quiesce": "true"}, on_volumes=False)
     reply = small.act(server.id, "createImage", {"name": "saved"})
     assert reply.status == 400

@@ -18,17 +18,17 @@ from computed.contract import (
     STOPPED,
     SUSPENDED,
     Capacity,
+    DesiredHostState,
+    DesiredServer,
     Disk,
     Domain,
-    HostWanted,
     Interface,
     Observed,
     Order,
-    Wanted,
 )
 from core.errors import Unavailable
 from core.real import RealEnv
-from tests.support.step_executor import Hands
+from tests.support.step_executor import StepExecutor
 
 CAPACITY = Capacity(4, 8192, 100, "fake", 1, "host1")
 ENV = RealEnv()
@@ -47,8 +47,8 @@ def domain(
     )
 
 
-def wanted(*servers: Wanted) -> HostWanted:
-    return HostWanted("1", "host1", servers)
+def wanted(*servers: DesiredServer) -> DesiredHostState:
+    return DesiredHostState("1", "host1", servers)
 
 
 def verbs(found: list[reconcile.Step]) -> list[str]:
@@ -56,7 +56,7 @@ def verbs(found: list[reconcile.Step]) -> list[str]:
 
 
 def test_a_new_server_is_defined_and_started_and_its_order_is_done() -> None:
-    one = Wanted("s1", domain(), RUNNING, (Order(1, "start"),))
+    one = DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),))
     found = reconcile.steps(wanted(one), {}, {})
     assert verbs(found) == ["define", "start"]
     assert found[-1].order == 1
@@ -65,7 +65,7 @@ def test_a_new_server_is_defined_and_started_and_its_order_is_done() -> None:
 
 
 def test_a_guest_that_powered_itself_off_stays_off() -> None:
-    one = Wanted("s1", domain(), RUNNING, (Order(1, "start"),))
+    one = DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),))
     seen = Observed("s1", STOPPED, disks=("a",), interfaces=("p",))
     assert reconcile.steps(wanted(one), {"s1": seen}, {"s1": 1}) == []
 
@@ -73,10 +73,10 @@ def test_a_guest_that_powered_itself_off_stays_off() -> None:
 def test_only_what_is_ordered_away_goes() -> None:
     """A machine or a device of which nobody speaks stays: whoever made the list may not know of it."""
     seen = {"s1": Observed("s1", RUNNING), "s2": Observed("s2", STOPPED)}
-    found = reconcile.steps(wanted(Wanted("s2", None)), seen, {})
+    found = reconcile.steps(wanted(DesiredServer("s2", None)), seen, {})
     assert [(step.server_id, step.verb) for step in found] == [("s2", "destroy")]
     held = Observed("s1", RUNNING, disks=("a", "b", "c"), interfaces=("p", "q", "r"))
-    one = Wanted("s1", domain(), RUNNING, gone=("b", "q", "x"))
+    one = DesiredServer("s1", domain(), RUNNING, gone=("b", "q", "x"))
     found = reconcile.steps(wanted(one), {"s1": held}, {})
     assert [(step.verb, step.name) for step in found] == [
         ("detach_disk", "b"),
@@ -85,7 +85,7 @@ def test_only_what_is_ordered_away_goes() -> None:
 
 
 def test_devices_are_changed_by_difference_and_what_goes_goes_first() -> None:
-    one = Wanted("s1", domain(disks=("a", "b"), nics=("q",)), RUNNING, gone=("c", "p"))
+    one = DesiredServer("s1", domain(disks=("a", "b"), nics=("q",)), RUNNING, gone=("c", "p"))
     seen = Observed("s1", RUNNING, disks=("a", "c"), interfaces=("p",))
     assert verbs(reconcile.steps(wanted(one), {"s1": seen}, {})) == [
         "detach_disk",
@@ -101,7 +101,7 @@ def test_a_guest_that_sleeps_hears_of_its_disk_when_it_wakes() -> None:
     found = []
     for power, goal in ((RUNNING, SUSPENDED), (SUSPENDED, SUSPENDED), (SUSPENDED, RUNNING)):
         seen = {"s1": Observed("s1", power, disks=("a",), interfaces=("p",))}
-        steps = reconcile.steps(wanted(Wanted("s1", domain(), goal, orders)), seen, {})
+        steps = reconcile.steps(wanted(DesiredServer("s1", domain(), goal, orders)), seen, {})
         found.append([(step.verb, step.order) for step in steps])
     assert found == [[("suspend", 0)], [], [("resume", 0), ("resize_disk", 1)]]
 
@@ -110,12 +110,12 @@ def test_a_deaf_guest_is_powered_off_after_its_time() -> None:
     """Asked once, waited for, then its power is cut."""
     clock = [0.0]
     fake = FakeHypervisor(ENV, CAPACITY)
-    hands = Hands(fake, lambda: clock[0], {})
+    hands = StepExecutor(fake, lambda: clock[0], {})
     fake.deaf.add("s1")
 
     async def run() -> None:
-        await hands.pass_once(wanted(Wanted("s1", domain(), RUNNING, (Order(1, "start"),))))
-        off = wanted(Wanted("s1", domain(), STOPPED, stop_s=60))
+        await hands.pass_once(wanted(DesiredServer("s1", domain(), RUNNING, (Order(1, "start"),))))
+        off = wanted(DesiredServer("s1", domain(), STOPPED, stop_s=60))
         await hands.pass_once(off)
         await hands.pass_once(off)
         assert fake.machines["s1"].power == RUNNING
@@ -129,10 +129,11 @@ def test_a_deaf_guest_is_powered_off_after_its_time() -> None:
 
 def test_one_servers_trouble_is_not_anothers() -> None:
     fake = FakeHypervisor(ENV, CAPACITY)
-    hands = Hands(fake, lambda: 0.0, {})
+    hands = StepExecutor(fake, lambda: 0.0, {})
     order = (Order(1, "start"),)
     both = wanted(
-        Wanted("s1", domain(), RUNNING, order), Wanted("s2", domain("s2"), RUNNING, order)
+        DesiredServer("s1", domain(), RUNNING, order),
+        DesiredServer("s2", domain("s2"), RUNNING, order),
     )
 
     async def run() -> None:
@@ -159,7 +160,7 @@ def test_a_guest_that_lets_go_of_nothing_still_obeys(
 ) -> None:
     """A device that cannot go now is no reason not to do what would free it."""
     orders = (Order(1, kind),) if kind else ()
-    one = Wanted("s1", domain(disks=()), goal, orders, gone=("a",))
+    one = DesiredServer("s1", domain(disks=()), goal, orders, gone=("a",))
     seen = Observed("s1", power, disks=("a",), interfaces=("p",))
     assert verbs(reconcile.steps(wanted(one), {"s1": seen}, {}))[0] == verb
 
@@ -185,9 +186,9 @@ def test_steps_lead_to_what_is_wanted(
     orders = tuple(
         Order(at + 1, kind, "a" if kind == "resize_disk" else "") for at, kind in enumerate(kinds)
     )
-    hands = Hands(fake, lambda: 0.0, {"s1": done})
+    hands = StepExecutor(fake, lambda: 0.0, {"s1": done})
     gone = tuple(sorted(held - asked))
-    one = Wanted("s1", domain(disks=tuple(sorted(asked))), goal, orders, stop_s=1, gone=gone)
+    one = DesiredServer("s1", domain(disks=tuple(sorted(asked))), goal, orders, stop_s=1, gone=gone)
     goal_now = wanted(one)
     restarted = any(order.kind != "resize_disk" and order.id > done for order in orders)
     # only a guest lets go of a device, and this one stands still

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.serialization import pkcs12
 
 from computed.api.regex_filter import Pattern
 from core.api.fault import Fault
-from tests.support.compute_harness import IMAGE, NETWORK, ComputeSite
+from tests.support.compute_harness import IMAGE, NETWORK, ComputeHarness
 
 
 def asked(**attributes: Any) -> dict[str, Any]:
@@ -54,14 +54,14 @@ def asked(**attributes: Any) -> dict[str, Any]:
         ({"personality": []}, "personality"),
     ],
 )
-def test_what_makes_no_sense_is_refused(shared: ComputeSite, attributes: Any, word: str) -> None:
+def test_what_makes_no_sense_is_refused(shared: ComputeHarness, attributes: Any, word: str) -> None:
     reply = shared.call("POST", "/servers", asked(**attributes))
     assert reply.status == 400, reply
     assert word in reply.body["badRequest"]["message"], reply
     assert shared.call("GET", "/servers").body["servers"] == []
 
 
-def test_an_image_that_is_larger_than_the_flavor_is_refused(small: ComputeSite) -> None:
+def test_an_image_that_is_larger_than_the_flavor_is_refused(small: ComputeHarness) -> None:
     small.images.change(IMAGE, min_disk=5)
     sent = {"uuid": IMAGE, "source_type": "image", "destination_type": "local", "boot_index": 0}
     for form in ({}, {"block_device_mapping_v2": [sent]}):  # as clients send it
@@ -70,7 +70,7 @@ def test_an_image_that_is_larger_than_the_flavor_is_refused(small: ComputeSite) 
         assert "Flavor's disk is smaller" in reply.body["badRequest"]["message"]
 
 
-def test_nobody_gets_disks_that_no_flavor_and_no_quota_knows(small: ComputeSite) -> None:
+def test_nobody_gets_disks_that_no_flavor_and_no_quota_knows(small: ComputeHarness) -> None:
     """By what an image says of itself, or by blank disks of any size beside a flavor's swap."""
     for flavor_id, disk, swap, ephemeral in (("8", 1, 1024, 3), ("9", 0, 0, 0)):
         sizes = {"name": flavor_id, "id": flavor_id, "ram": 64, "vcpus": 1, "disk": disk}
@@ -99,7 +99,7 @@ def test_nobody_gets_disks_that_no_flavor_and_no_quota_knows(small: ComputeSite)
     assert max(one.size_gb for one in small.volumes.held.values()) == 2
 
 
-def test_an_address_that_is_taken_is_a_bad_request(small: ComputeSite) -> None:
+def test_an_address_that_is_taken_is_a_bad_request(small: ComputeHarness) -> None:
     """As in Nova: 409 would have programs try again."""
     (first,) = small.boot()["addresses"]["private"]
     taken = {"uuid": NETWORK, "fixed_ip": first["addr"]}
@@ -108,7 +108,7 @@ def test_an_address_that_is_taken_is_a_bad_request(small: ComputeSite) -> None:
     assert "in use" in reply.body["badRequest"]["message"]
 
 
-def test_shapes_follow_the_version(small: ComputeSite) -> None:
+def test_shapes_follow_the_version(small: ComputeHarness) -> None:
     name = small.boot(description="d", tags=["t"])["id"]
     old = small.call("GET", f"/servers/{name}", version="2.1").body["server"]
     assert "description" not in old
@@ -121,7 +121,7 @@ def test_shapes_follow_the_version(small: ComputeSite) -> None:
     assert small.call("GET", f"/servers/{name}/tags", version="2.25").status == 404
 
 
-def test_lists_are_filtered_and_paged(small: ComputeSite) -> None:
+def test_lists_are_filtered_and_paged(small: ComputeHarness) -> None:
     for name in ("web-1", "web-2", "db"):
         small.begin(name=name, tags=[name[:2]])
     small.settle()
@@ -154,7 +154,7 @@ def test_a_pattern_that_would_be_slow_elsewhere_is_not() -> None:
         Pattern("[a")
 
 
-def test_guests_are_told_of_themselves_by_their_port_alone(small: ComputeSite) -> None:
+def test_guests_are_told_of_themselves_by_their_port_alone(small: ComputeHarness) -> None:
     data = base64.b64encode(b"#!/bin/sh\n").decode()
     name = small.boot(user_data=data, metadata={"k": "v"}, config_drive=True)["id"]
     port_id = next(iter(small.networks.ports))
@@ -176,7 +176,7 @@ def test_guests_are_told_of_themselves_by_their_port_alone(small: ComputeSite) -
     assert base64.b64decode(drive["openstack/latest/user_data"]) == b"#!/bin/sh\n"
 
 
-def test_a_guest_keeps_its_password_once(small: ComputeSite) -> None:
+def test_a_guest_keeps_its_password_once(small: ComputeHarness) -> None:
     """Encrypted by the guest, shown to its user, cleared by them; nobody else's port changes it."""
     name = small.boot()["id"]
     path = f"/metadata/{next(iter(small.networks.ports))}/openstack/2013-10-17/password"
@@ -203,7 +203,7 @@ def test_a_guest_keeps_its_password_once(small: ComputeSite) -> None:
     assert small.call("POST", gone, raw=b"x", who="service", prefix="/compute").status == 404
 
 
-def test_keys_are_given_or_made(small: ComputeSite) -> None:
+def test_keys_are_given_or_made(small: ComputeHarness) -> None:
     made = small.call("POST", "/os-keypairs", {"keypair": {"name": "a"}}, version="2.60")
     assert "BEGIN RSA PRIVATE KEY" in made.body["keypair"]["private_key"]
     given = {"name": "b", "public_key": made.body["keypair"]["public_key"]}
@@ -215,7 +215,7 @@ def test_keys_are_given_or_made(small: ComputeSite) -> None:
     assert small.call("GET", "/os-keypairs/a", who="other").status == 404
 
 
-def test_consoles_open_for_ten_minutes_and_one_server(small: ComputeSite) -> None:
+def test_consoles_open_for_ten_minutes_and_one_server(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     body = {"remote_console": {"protocol": "vnc", "type": "novnc"}}
     url = small.call("POST", f"/servers/{name}/remote-consoles", body).body["remote_console"]["url"]
@@ -227,7 +227,7 @@ def test_consoles_open_for_ten_minutes_and_one_server(small: ComputeSite) -> Non
     assert small.call("GET", path, who="service").status == 404
 
 
-def test_what_was_done_is_recorded(small: ComputeSite) -> None:
+def test_what_was_done_is_recorded(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     small.act(name, "os-stop")
     found = small.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
@@ -238,7 +238,7 @@ def test_what_was_done_is_recorded(small: ComputeSite) -> None:
     assert [one["result"] for one in shown["events"]] == ["Success"]
 
 
-def test_locked_servers_are_left_alone(small: ComputeSite) -> None:
+def test_locked_servers_are_left_alone(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     small.act(name, "lock", {"locked_reason": "mine"})
     assert small.act(name, "os-stop").status == 409
@@ -248,7 +248,7 @@ def test_locked_servers_are_left_alone(small: ComputeSite) -> None:
     assert small.act(name, "os-start").status == 202
 
 
-def test_ports_and_volumes_of_the_users_own_survive_the_server(small: ComputeSite) -> None:
+def test_ports_and_volumes_of_the_users_own_survive_the_server(small: ComputeHarness) -> None:
     port = small.networks.add(project_id="d" * 32)
     volume = small.volumes.add(bootable=True)
     mapping = {
@@ -267,7 +267,7 @@ def test_ports_and_volumes_of_the_users_own_survive_the_server(small: ComputeSit
     assert small.volumes.held[volume.id].status == "available"
 
 
-def test_certificates_are_key_pairs_too(shared: ComputeSite) -> None:
+def test_certificates_are_key_pairs_too(shared: ComputeHarness) -> None:
     """Made as Nova makes them (the user is the subject, the key comes as PKCS #12), or given; SHA-1 is their fingerprint."""
     asked = {"name": "made", "type": "x509"}
     made = shared.call("POST", "/os-keypairs", {"keypair": asked}, version="2.91").body["keypair"]
@@ -287,7 +287,7 @@ def test_certificates_are_key_pairs_too(shared: ComputeSite) -> None:
         assert shared.call("DELETE", f"/os-keypairs/{name}").status == 204
 
 
-def test_hours_to_come_are_not_counted(small: ComputeSite) -> None:
+def test_hours_to_come_are_not_counted(small: ComputeHarness) -> None:
     """Clients ask for a time that ends tomorrow."""
     small.boot()
     small.env.advance(3600)
@@ -297,7 +297,7 @@ def test_hours_to_come_are_not_counted(small: ComputeSite) -> None:
     assert used["total_memory_mb_usage"] == pytest.approx(512, abs=5)
 
 
-def test_usage_comes_in_pages(small: ComputeSite) -> None:
+def test_usage_comes_in_pages(small: ComputeHarness) -> None:
     """Of servers, whosever they are; clients ask for the next page until one is empty (2.40)."""
     names = [small.begin(name=name, networks="none") for name in "abc"]
     small.settle()
@@ -320,7 +320,7 @@ def test_usage_comes_in_pages(small: ComputeSite) -> None:
     assert small.admin("GET", f"{path}?marker=gone", version="2.40").status == 400
 
 
-def test_changes_of_a_second_are_before_its_end(small: ComputeSite) -> None:
+def test_changes_of_a_second_are_before_its_end(small: ComputeHarness) -> None:
     """Times are shown in whole seconds: who asks for changes before one that he was shown gets that change as well."""
     name = small.boot()["id"]
     shown = small.show(name)["updated"]
@@ -334,7 +334,7 @@ def test_changes_of_a_second_are_before_its_end(small: ComputeSite) -> None:
     assert small.call("GET", f"/servers?{before}").body["servers"] == []
 
 
-def test_guests_are_told_how_they_come_to_their_addresses(small: ComputeSite) -> None:
+def test_guests_are_told_how_they_come_to_their_addresses(small: ComputeHarness) -> None:
     """By DHCP where it answers; otherwise they have to take the address that stands there. The config drive says the same."""
 
     def make(kind: str, **body: Any) -> str:
@@ -377,7 +377,7 @@ def test_guests_are_told_how_they_come_to_their_addresses(small: ComputeSite) ->
         assert json.loads(base64.b64decode(drive)) == told
 
 
-def test_an_image_may_come_with_a_blank_disk_to_boot_from(small: ComputeSite) -> None:
+def test_an_image_may_come_with_a_blank_disk_to_boot_from(small: ComputeHarness) -> None:
     """What is to be installed from the network, say: only without an image has the first disk to be bootable."""
     disk = {"source_type": "volume", "destination_type": "volume", "boot_index": 0}
     disk["uuid"] = small.volumes.add().id
@@ -387,7 +387,7 @@ def test_an_image_may_come_with_a_blank_disk_to_boot_from(small: ComputeSite) ->
     assert small.call("POST", "/servers", asked(block_device_mapping_v2=[disk])).status == 202
 
 
-def test_disks_get_names_that_a_machine_can_have(small: ComputeSite) -> None:
+def test_disks_get_names_that_a_machine_can_have(small: ComputeHarness) -> None:
     """Whatever was asked for: libvirt refuses names that do not fit, and a guest names its disks itself."""
     disks = [
         {"source_type": "blank", "volume_size": 1, "destination_type": "volume", **more}

@@ -12,14 +12,14 @@ from computed.states import ACTIONS, STATUSES, drawing
 from core.api.action import Action, Actions
 from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
-from tests.support.compute_harness import ComputeSite
+from tests.support.compute_harness import ComputeHarness
 
 DOCS = Path(__file__).parents[3] / "docs"
 OPEN = {("GET", "/"), ("GET", "/v2.1")}
 GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 
 
-def test_every_route_has_a_rule_that_exists(shared: ComputeSite) -> None:
+def test_every_route_has_a_rule_that_exists(shared: ComputeHarness) -> None:
     """Public ones are named here one by one."""
     known = {rule.name for rule in RULES}
     for route in (*shared.app.table.routes, *placement_routes(shared.service)[1:]):
@@ -32,7 +32,7 @@ def test_every_route_has_a_rule_that_exists(shared: ComputeSite) -> None:
             assert {action.rule for action in inner.actions.values()} <= known
 
 
-def test_no_route_answers_without_a_token(shared: ComputeSite) -> None:
+def test_no_route_answers_without_a_token(shared: ComputeHarness) -> None:
     for route in shared.app.table.routes:
         if route.rule == PUBLIC:
             continue
@@ -40,7 +40,7 @@ def test_no_route_answers_without_a_token(shared: ComputeSite) -> None:
         assert shared.call(route.method, path, who=None, prefix="/compute").status == 401, route
 
 
-def test_nobody_but_administrators_reaches_what_is_theirs(shared: ComputeSite) -> None:
+def test_nobody_but_administrators_reaches_what_is_theirs(shared: ComputeHarness) -> None:
     """403, or 400 and 404 for what is not there; never success."""
     theirs = {rule.name for rule in RULES if rule.check == "rule:context_is_admin"}
     for route in shared.app.table.routes:
@@ -51,7 +51,7 @@ def test_nobody_but_administrators_reaches_what_is_theirs(shared: ComputeSite) -
                 assert reply.status in {400, 403, 404, 501}, (route, reply)
 
 
-def test_only_services_speak_as_hosts(shared: ComputeSite) -> None:
+def test_only_services_speak_as_hosts(shared: ComputeHarness) -> None:
     """A tenant can neither pose as a host nor read what another's guest is told."""
     for method, path in (
         ("GET", "/host/host1"),
@@ -69,14 +69,14 @@ def test_only_services_speak_as_hosts(shared: ComputeSite) -> None:
 @pytest.mark.parametrize(
     ("version", "status"), [(None, 200), ("2.1", 200), ("latest", 200), ("2.97", 406), ("x", 400)]
 )
-def test_versions_are_agreed(shared: ComputeSite, version: str | None, status: int) -> None:
+def test_versions_are_agreed(shared: ComputeHarness, version: str | None, status: int) -> None:
     reply = shared.call("GET", "/servers", version=version)
     assert reply.status == status
     if status == 200:
         assert reply.headers["x-openstack-nova-api-version"].startswith("2.")
 
 
-def test_another_project_sees_nothing(small: ComputeSite) -> None:
+def test_another_project_sees_nothing(small: ComputeHarness) -> None:
     """404 for every operation on a server of somebody else."""
     name = small.boot()["id"]
     for route in small.app.table.routes:
@@ -88,7 +88,7 @@ def test_another_project_sees_nothing(small: ComputeSite) -> None:
     assert small.status(name) == "ACTIVE"
 
 
-def test_readers_change_nothing(small: ComputeSite) -> None:
+def test_readers_change_nothing(small: ComputeHarness) -> None:
     name = small.boot()["id"]
     assert small.call("GET", f"/servers/{name}", who="demo:reader").status == 200
     assert small.call("DELETE", f"/servers/{name}", who="demo:reader").status == 403
@@ -96,7 +96,7 @@ def test_readers_change_nothing(small: ComputeSite) -> None:
 
 
 @pytest.mark.parametrize("raw", [b"", b"[]", b"{", b'{"server": 1}', b"\xff", b"[" * 100_000])
-def test_bodies_that_are_not_the_object_wanted_are_400(shared: ComputeSite, raw: bytes) -> None:
+def test_bodies_that_are_not_the_object_wanted_are_400(shared: ComputeHarness, raw: bytes) -> None:
     reply = shared.call("POST", "/servers", raw=raw)
     assert reply.status == 400
     assert reply.body["badRequest"]["message"]
@@ -107,7 +107,7 @@ def row_of(route: Route | Action, operation: str) -> str:
     return f"| `{operation}` | {since} | {GUARDS.get(route.rule, f'`{route.rule}`')} |"
 
 
-def served(site: ComputeSite) -> list[str]:
+def served(site: ComputeHarness) -> list[str]:
     """Every operation once, actions by their names, as the page lists them."""
     found = []
     for route in site.app.table.routes:
@@ -126,7 +126,7 @@ def served(site: ComputeSite) -> list[str]:
     return sorted(found)
 
 
-def test_the_page_lists_every_operation_and_no_other(shared: ComputeSite) -> None:
+def test_the_page_lists_every_operation_and_no_other(shared: ComputeHarness) -> None:
     page = (DOCS / "conformance-compute.md").read_text()
     listed = [line for line in page.splitlines() if line.startswith("| `") and " /" in line[:14]]
     assert sorted(listed) == served(shared)

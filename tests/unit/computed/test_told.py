@@ -11,16 +11,16 @@ from computed.db import hosts
 from computed.hostsync import sent_state
 from computed.tables import metadata
 from core.sql import rows
-from tests.support.compute_harness import ComputeSite
+from tests.support.compute_harness import ComputeHarness
 
 
-def copied(site: ComputeSite) -> dict[str, list[dict[str, Any]]]:
+def copied(site: ComputeHarness) -> dict[str, list[dict[str, Any]]]:
     """All rows of the compute service, as a backup of its database holds them."""
 
     async def read() -> dict[str, list[dict[str, Any]]]:
         async with site.database.read() as db:
             return {
-                table.name: await rows.rows(db, sa.select(table))
+                table.name: await rows.fetch_all(db, sa.select(table))
                 for table in metadata.sorted_tables
             }
 
@@ -28,7 +28,7 @@ def copied(site: ComputeSite) -> dict[str, list[dict[str, Any]]]:
     return found
 
 
-def put_back(site: ComputeSite, copy: dict[str, list[dict[str, Any]]]) -> None:
+def put_back(site: ComputeHarness, copy: dict[str, list[dict[str, Any]]]) -> None:
     async def write() -> None:
         async with site.database.write() as db:
             for table in reversed(metadata.sorted_tables):
@@ -39,7 +39,7 @@ def put_back(site: ComputeSite, copy: dict[str, list[dict[str, Any]]]) -> None:
     site.run(write())
 
 
-def test_an_older_database_takes_nothing_from_guests(small: ComputeSite) -> None:
+def test_an_older_database_takes_nothing_from_guests(small: ComputeHarness) -> None:
     """A server and a disk made since the copy stay; the operator sees the guest; what the copy knows still obeys."""
     old = small.boot()["id"]
     copy = copied(small)
@@ -68,7 +68,7 @@ def test_an_older_database_takes_nothing_from_guests(small: ComputeSite) -> None
     assert new in machines[new]
 
 
-def test_servers_start_again_after_an_older_database(small: ComputeSite) -> None:
+def test_servers_start_again_after_an_older_database(small: ComputeHarness) -> None:
     """Their hosts have carried out orders of higher numbers than it knows."""
     name = small.boot()["id"]
     machines = small.fakes[small.show(name)["OS-EXT-SRV-ATTR:host"]].machines
@@ -83,7 +83,7 @@ def test_servers_start_again_after_an_older_database(small: ComputeSite) -> None
         assert machines[name].power == power
 
 
-def test_a_host_that_was_away_is_told_what_is_to_go(small: ComputeSite) -> None:
+def test_a_host_that_was_away_is_told_what_is_to_go(small: ComputeHarness) -> None:
     """Its server was deleted meanwhile: the order waits for it, and is forgotten once it has been obeyed."""
     name = small.boot()["id"]
     host = small.show(name)["OS-EXT-SRV-ATTR:host"]
@@ -109,7 +109,7 @@ def test_a_host_that_was_away_is_told_what_is_to_go(small: ComputeSite) -> None:
     assert name not in small.run(remembered())
 
 
-def test_hosts_look_when_their_own_servers_change(small: ComputeSite) -> None:
+def test_hosts_look_when_their_own_servers_change(small: ComputeHarness) -> None:
     """However many there are: a look reads everything that a host is to have."""
     feeds = {host: small.service.wanted.of(host) for host in small.fakes}
     before = {host: feed.mark for host, feed in feeds.items()}

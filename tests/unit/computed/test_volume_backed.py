@@ -13,13 +13,13 @@ from computed.agent.fake_hypervisor import Machine
 from computed.db import servers
 from core.sql import rows
 from core.sql.database import Connection
-from tests.support.compute_harness import IMAGE, ComputeSite
+from tests.support.compute_harness import IMAGE, ComputeHarness
 from tests.unit.computed.test_crash import each_step
 
 OTHER = "11111111-0000-4000-8000-000000000002"
 
 
-def booted(site: ComputeSite, **volume: object) -> tuple[str, str]:
+def booted(site: ComputeHarness, **volume: object) -> tuple[str, str]:
     """A server on a volume made of IMAGE, with another one beside it; its id and the volume's."""
     properties = {"image_id": IMAGE}
     root = site.volumes.add(size_gb=2, bootable=True, image_properties=properties, **volume)
@@ -33,7 +33,7 @@ def booted(site: ComputeSite, **volume: object) -> tuple[str, str]:
     return row["id"], root.id
 
 
-def test_an_image_of_volumes_names_their_snapshots_and_boots(small: ComputeSite) -> None:
+def test_an_image_of_volumes_names_their_snapshots_and_boots(small: ComputeHarness) -> None:
     """Nova's properties: no bytes, a mapping in its second form, the root device; each boot has volumes of its own."""
     name, root = booted(small)
     reply = small.act(name, "createImage", {"name": "saved", "metadata": {"a": "b"}})
@@ -55,7 +55,7 @@ def test_an_image_of_volumes_names_their_snapshots_and_boots(small: ComputeSite)
     assert small.boot(imageRef=image.id, block_device_mapping_v2=[sent])["status"] == "ACTIVE"
 
 
-def test_a_disk_that_is_over_the_limit_of_images_is_refused_at_once(small: ComputeSite) -> None:
+def test_a_disk_that_is_over_the_limit_of_images_is_refused_at_once(small: ComputeHarness) -> None:
     """Of a server or a volume; the image of a server on volumes has no bytes, and is made."""
     server, volume = small.boot()["id"], small.volumes.add().id
     on_volumes, _ = booted(small)
@@ -78,7 +78,7 @@ def test_a_disk_that_is_over_the_limit_of_images_is_refused_at_once(small: Compu
     assert small.images.held[reply.body["image_id"]].status == "active"
 
 
-def test_a_guest_has_its_hardware_wherever_its_disk_comes_from(small: ComputeSite) -> None:
+def test_a_guest_has_its_hardware_wherever_its_disk_comes_from(small: ComputeHarness) -> None:
     """The image is in the volume, and so is what it needs; images made of such servers say it again."""
     small.images.add(
         OTHER, name="old", properties={"hw_firmware_type": "uefi", "hw_disk_bus": "sata"}
@@ -105,7 +105,7 @@ def test_a_guest_has_its_hardware_wherever_its_disk_comes_from(small: ComputeSit
     assert "image_id" not in small.images.held[made].properties
 
 
-def test_an_image_without_a_disk_neither_rescues_nor_rebuilds(small: ComputeSite) -> None:
+def test_an_image_without_a_disk_neither_rescues_nor_rebuilds(small: ComputeHarness) -> None:
     """It names snapshots, of which a server that is there makes nothing: its own disk would be gone, or become empty."""
     name, _ = booted(small)
     image_id = small.act(name, "createImage", {"name": "saved"}).body["image_id"]
@@ -119,7 +119,7 @@ def test_an_image_without_a_disk_neither_rescues_nor_rebuilds(small: ComputeSite
             assert (reply.status, "has no disk" in str(reply.body)) == (400, True), action
 
 
-def test_what_somebody_wrote_into_an_image_is_refused_clearly(small: ComputeSite) -> None:
+def test_what_somebody_wrote_into_an_image_is_refused_clearly(small: ComputeHarness) -> None:
     """Its mapping is a property like any other, so it may hold anything."""
     small.images.add(OTHER, name="odd")
     odd = [{"snapshot_id": "../x"}, {"volume_size": 10**30}, {"tag": "x" * 999}, {"tag": "a,b"}]
@@ -132,7 +132,7 @@ def test_what_somebody_wrote_into_an_image_is_refused_clearly(small: ComputeSite
         assert (reply.status, "Mapping is Invalid" in str(reply.body)) == (400, True), told
 
 
-def test_an_image_of_volumes_that_dies_at_any_step_is_made_once(small: ComputeSite) -> None:
+def test_an_image_of_volumes_that_dies_at_any_step_is_made_once(small: ComputeHarness) -> None:
     name, _ = booted(small)
     made: list[str] = []
     small.volumes.lift_quotas()
@@ -154,7 +154,7 @@ def test_an_image_of_volumes_that_dies_at_any_step_is_made_once(small: ComputeSi
 
 
 def test_an_image_that_is_deleted_while_it_is_made_leaves_the_server_as_it_was(
-    small: ComputeSite,
+    small: ComputeHarness,
 ) -> None:
     """Its snapshots are there, and are its user's."""
     name, _ = booted(small)
@@ -167,7 +167,7 @@ def test_an_image_that_is_deleted_while_it_is_made_leaves_the_server_as_it_was(
 
 
 def test_rebuilding_keeps_the_volume_and_gives_it_the_image_from_2_93_on(
-    small: ComputeSite,
+    small: ComputeHarness,
 ) -> None:
     small.images.add(OTHER, name="other")
     name, root = booted(small)
@@ -183,7 +183,7 @@ def test_rebuilding_keeps_the_volume_and_gives_it_the_image_from_2_93_on(
     assert small.volumes.held[root].status == "in-use"
 
 
-def test_a_volume_with_another_image_is_plugged_in_as_that_one_says(small: ComputeSite) -> None:
+def test_a_volume_with_another_image_is_plugged_in_as_that_one_says(small: ComputeHarness) -> None:
     small.images.add(OTHER, name="old", properties={"hw_disk_bus": "sata"})
     name, root = booted(small)
     assert small.act(name, "rebuild", {"imageRef": OTHER}, version="2.93").status == 202
@@ -194,7 +194,7 @@ def test_a_volume_with_another_image_is_plugged_in_as_that_one_says(small: Compu
 
 
 @pytest.mark.long
-def test_a_rebuild_that_dies_at_any_step_ends_well(small: ComputeSite) -> None:
+def test_a_rebuild_that_dies_at_any_step_ends_well(small: ComputeHarness) -> None:
     name, root = booted(small)
 
     def begin() -> str:
@@ -211,7 +211,7 @@ def test_a_rebuild_that_dies_at_any_step_ends_well(small: ComputeSite) -> None:
     assert each_step(small, begin, check) >= 4
 
 
-def test_passwords_are_set_by_the_agent_that_an_image_promises(small: ComputeSite) -> None:
+def test_passwords_are_set_by_the_agent_that_an_image_promises(small: ComputeHarness) -> None:
     body = {"adminPass": "s3cret"}
     silent = small.boot()["id"]
     refused = small.act(silent, "changePassword", body)
@@ -227,7 +227,7 @@ def test_passwords_are_set_by_the_agent_that_an_image_promises(small: ComputeSit
     assert machine.passwords == {"me": "s3cret"}
 
 
-def machine_of(site: ComputeSite, name: str) -> Machine:
+def machine_of(site: ComputeHarness, name: str) -> Machine:
     return next(one.machines[name] for one in site.fakes.values() if name in one.machines)
 
 
@@ -236,7 +236,7 @@ def machine_of(site: ComputeSite, name: str) -> Machine:
     [("reboot", {"type": "HARD"}, "ACTIVE"), ("rescue", {"rescue_image_ref": IMAGE}, "RESCUE")],
 )
 def test_a_server_whose_volume_gets_no_other_image_has_what_it_had(
-    small: ComputeSite, action: str, body: object, end: str
+    small: ComputeHarness, action: str, body: object, end: str
 ) -> None:
     """The server tells of the failure; the volume is whole, and the machine is the one for the guest that is in it."""
     uefi = {"hw_firmware_type": "uefi"}
@@ -252,7 +252,7 @@ def test_a_server_whose_volume_gets_no_other_image_has_what_it_had(
 
 @pytest.mark.parametrize(("min_disk", "status"), [(5, "in-use"), (1, "backing-up")])
 def test_a_rebuild_that_its_volume_would_refuse_is_refused_at_once(
-    small: ComputeSite, min_disk: int, status: str
+    small: ComputeHarness, min_disk: int, status: str
 ) -> None:
     """The image is too large, or something else is being done with the volume: the machine goes on running."""
     small.images.add(OTHER, name="other", min_disk=min_disk)
@@ -262,7 +262,7 @@ def test_a_rebuild_that_its_volume_would_refuse_is_refused_at_once(
     assert (small.status(name), machine_of(small, name).power) == ("ACTIVE", "running")
 
 
-def test_a_shelved_server_keeps_the_volume_that_it_boots_from(small: ComputeSite) -> None:
+def test_a_shelved_server_keeps_the_volume_that_it_boots_from(small: ComputeHarness) -> None:
     """No volume that is attached later would take its place."""
     name, root = booted(small)
     small.act(name, "shelve")
@@ -271,7 +271,7 @@ def test_a_shelved_server_keeps_the_volume_that_it_boots_from(small: ComputeSite
 
 @pytest.mark.parametrize("version", ["2.92", "2.93"])
 def test_a_server_that_has_lost_its_root_volume_is_not_rebuilt(
-    small: ComputeSite, version: str
+    small: ComputeHarness, version: str
 ) -> None:
     """Earlier releases let it be detached."""
     name, root = booted(small)
@@ -282,7 +282,7 @@ def test_a_server_that_has_lost_its_root_volume_is_not_rebuilt(
 @pytest.mark.parametrize("imaged", [False, True])
 @pytest.mark.parametrize("end", ["deadline", "reset"])
 def test_a_rebuild_that_has_ended_leaves_volume_and_machine_with_one_image(
-    small: ComputeSite, end: str, imaged: bool
+    small: ComputeHarness, end: str, imaged: bool
 ) -> None:
     """Block storage is late. What it has not done by then it does not do; for what it has done the machine is made."""
     small.images.add(OTHER, name="other", properties={"hw_firmware_type": "uefi"})

@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from computed.agent.api_client import at_home
+from computed.agent.api_client import with_local_sockets
 from computed.agent.libvirtd import Libvirtd
-from computed.contract import Disk, Domain, HostWanted, Wanted
+from computed.contract import DesiredHostState, DesiredServer, Disk, Domain
 from core.installation import Installation
 
 
@@ -21,9 +21,9 @@ def test_guests_use_the_volumes_of_their_own_cloud(tmp_path: Path) -> None:
     near = Disk("v1", "a1", "vda", "a1", unix_socket=str(original.volume_sockets / "0a1b.sock"))
     far = Disk("v2", "a2", "vdb", "a2", host="10.0.0.2", port=10809)
     domain = Domain("s", "instance-1", 64, 1, disks=(near, far))
-    wanted = HostWanted("1", "host", (Wanted("s", domain), Wanted("t", None)))
-    assert at_home(wanted, original) == wanted
-    [server, gone] = at_home(wanted, copy).servers
+    wanted = DesiredHostState("1", "host", (DesiredServer("s", domain), DesiredServer("t", None)))
+    assert with_local_sockets(wanted, original) == wanted
+    [server, gone] = with_local_sockets(wanted, copy).servers
     assert server.domain is not None
     sockets = [one.unix_socket for one in server.domain.disks]
     assert sockets == [str(copy.volume_sockets / "0a1b.sock"), ""]

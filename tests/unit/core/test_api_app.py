@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from core.api.app import App, Authenticate, Dialect
+from core.api.app import ApiConventions, App, Authenticate
 from core.api.fault import Fault, unauthorized
 from core.api.route import OWN, Route, RouteTable
 from core.auth.identity import Identity
@@ -42,7 +42,7 @@ def asked(
         policy=Policy((), path / "policy.yaml"),
         authenticate=authenticate,
         address="http://cloud:5000",
-        dialect=Dialect(cross_origin=pages),
+        dialect=ApiConventions(cross_origin=pages),
     )
     headers = {b"host": b"api.test:81", b"origin": b"https://elsewhere.test"}
     if method == "OPTIONS":

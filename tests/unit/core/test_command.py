@@ -8,11 +8,11 @@ from core.errors import NotFound, Unavailable
 from core.runtime import command
 
 
-async def outcome(*words: str, data: bytes = b"", timeout_s: float = 10.0) -> command.Done:
+async def outcome(*words: str, data: bytes = b"", timeout_s: float = 10.0) -> command.CommandResult:
     return await command.run(*words, data=data, timeout_s=timeout_s)
 
 
-def run(*words: str, data: bytes = b"", timeout_s: float = 10.0) -> command.Done:
+def run(*words: str, data: bytes = b"", timeout_s: float = 10.0) -> command.CommandResult:
     import asyncio
 
     return asyncio.run(outcome(*words, data=data, timeout_s=timeout_s))

@@ -40,7 +40,7 @@ VERSION_CONSTANTS = (
 STORED_RECORDS = (
     "core.installation:Config",
     "core.installation:Secrets",
-    "core.rpc.membership:Roster",
+    "core.rpc.membership:Membership",
     "objectd.state:DeviceState",
     "store.envelope:Envelope",
     "store.record:AccountRecord",

@@ -10,11 +10,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from core.real import FAULTS_FILE, Faults, FaultsWanted, FaultyDisk
+from core.real import FAULTS_FILE, FaultConfig, Faults, FaultyDisk
 
 
 def wanted(path: Path, **disks: FaultyDisk) -> Faults:
-    path.write_bytes(msgspec.json.encode(FaultsWanted(300.0, disks)))
+    path.write_bytes(msgspec.json.encode(FaultConfig(300.0, disks)))
     return Faults(str(path))
 
 
@@ -51,7 +51,7 @@ def test_a_file_that_cannot_be_read_is_no_fault(tmp_path: Path, text: bytes | No
 def test_a_process_takes_its_faults_from_the_environment(tmp_path: Path, skew_s: float) -> None:
     """And has none without."""
     path = tmp_path / "faults"
-    path.write_bytes(msgspec.json.encode(FaultsWanted(skew_s)))
+    path.write_bytes(msgspec.json.encode(FaultConfig(skew_s)))
     code = (
         "import time; from core.real import RealEnv;"
         "print(round(RealEnv().wall_us() / 1e6 - time.time()))"

@@ -21,7 +21,7 @@ from core.sql.columns import id_column, text_column
 from core.sql.database import Connection, Database
 from core.sql.rows import Row
 from tests.support.databases import MovableDatabase, opened
-from tests.support.identity_harness import MovableEnv
+from tests.support.identity_harness import FakeClockEnv
 
 METADATA = sa.MetaData()
 THINGS = sa.Table("things", METADATA, id_column(), text_column("state"))
@@ -31,7 +31,7 @@ QUEUE = JobQueue(job_table("work", METADATA))
 class Host(NamedTuple):
     """The service of one process."""
 
-    env: MovableEnv
+    env: FakeClockEnv
     database: Database
     node: str
     woken: asyncio.Event
@@ -51,7 +51,7 @@ class Cloud:
 
     def __init__(self, directory: Path) -> None:
         self.database = opened(directory)
-        self.env = MovableEnv()
+        self.env = FakeClockEnv()
         self.go = asyncio.Event()
         self.begun: list[int] = []
         self.failures: list[str] = []
@@ -365,7 +365,7 @@ def test_jobs_of_a_newer_release_are_left_to_its_processes(tmp_path: Path) -> No
             await QUEUE.add(db, job)
         await cloud.worker("node1").run_until_idle()
         async with cloud.database.read() as db:
-            (row,) = await rows.rows(db, sa.select(QUEUE.table))
+            (row,) = await rows.fetch_all(db, sa.select(QUEUE.table))
         assert (row["id"], row["attempts"], row["owner"]) == ("newer", 0, None)
 
     on_cloud(tmp_path, work)

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from pathlib import Path
 
-from core.runtime.malloc_tuning import LOOK_S, give_back_when_quiet
+from core.runtime.malloc_tuning import LOOK_S, trim_heap_when_idle
 from tests.support.virtual_time import World, run
 
 PAGE_BYTES = 4096
@@ -24,7 +24,7 @@ def test_free_memory_below_a_living_block_is_given_back() -> None:
         last = blocks.pop()
         blocks.clear()
         before = resident_bytes()
-        giving = world.loop.create_task(give_back_when_quiet())
+        giving = world.loop.create_task(trim_heap_when_idle())
         await asyncio.sleep(3 * LOOK_S)
         giving.cancel()
         with contextlib.suppress(asyncio.CancelledError):

@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from core.jump_safe_clock import LASTING_S, SECOND_US, PatientClock
+from core.jump_safe_clock import LASTING_S, SECOND_US, JumpSafeClock
 
 YEAR_US = 365 * 86_400 * SECOND_US
 
 
 def test_a_leap_counts_after_an_hour_whatever_was_before_it() -> None:
     """Two clocks are never read at quite the same moment, so one is always a little ahead."""
-    clock = PatientClock(0, 0.0)
+    clock = JumpSafeClock(0, 0.0)
     for steady_s in range(0, 3590, 10):
         wall_us = steady_s * SECOND_US + steady_s % 7
         assert clock.read_us(wall_us, steady_s) == wall_us
@@ -22,7 +22,7 @@ def test_a_leap_counts_after_an_hour_whatever_was_before_it() -> None:
 
 def test_a_leap_that_is_followed_by_a_larger_one_begins_anew() -> None:
     """And one that is taken back was none."""
-    clock = PatientClock(0, 0.0)
+    clock = JumpSafeClock(0, 0.0)
     assert clock.read_us(5 * SECOND_US, 1.0) == SECOND_US
     assert clock.read_us(YEAR_US, LASTING_S) == int(LASTING_S) * SECOND_US
     assert clock.read_us(YEAR_US, LASTING_S + 10) == int(LASTING_S + 10) * SECOND_US

@@ -11,14 +11,21 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from core.errors import Conflict, Corrupt, NotFound, Refused
-from core.rpc.membership import Member, Roster, Signed, decode_signed, encode_signed, signed_bytes
+from core.rpc.membership import (
+    Member,
+    Membership,
+    Signed,
+    decode_signed,
+    encode_signed,
+    signed_bytes,
+)
 
 
 def member(number: int) -> Member:
     return Member(f"n{number}", f"tls:10.0.0.{number}:7100", number, 1)
 
 
-LIST = Roster(1, "n1", ()).with_member(member(1)).with_member(member(2))
+LIST = Membership(1, "n1", ()).with_member(member(1)).with_member(member(2))
 
 
 def test_each_change_is_a_new_version() -> None:

@@ -16,12 +16,12 @@ from core.auth.revocation import RevocationList
 from core.auth.service_token import PROJECT_ID, ServiceIdentity
 from core.errors import Unavailable
 from core.http.server import HttpServer, Request, Response
-from tests.support.identity_harness import MovableEnv
+from tests.support.identity_harness import FakeClockEnv
 
 
 def test_a_service_token_holds_and_is_renewed(tmp_path: Path) -> None:
     """It verifies like any other, for a project of its own; before it ends there is a new one."""
-    env = MovableEnv()
+    env = FakeClockEnv()
     keys.create(tmp_path, env)
     keyring = Keyring(tmp_path)
     identity = ServiceIdentity(env, keyring)

@@ -10,7 +10,7 @@ import pytest
 
 from core.http.message import Request, Response
 from core.http.request_recorder import SLOW_S, RequestRecorder
-from core.notifier import Feed
+from core.notifier import Notifier
 from core.observability.log import AccessLog
 from core.observability.metrics import Metrics
 from core.observability.trace import TRACE
@@ -93,7 +93,7 @@ def test_who_waits_for_news_is_not_slow(capfdbinary: pytest.CaptureFixture[bytes
 
         async def poll(_: Request) -> Response:
             await link.ask(0, 1, b"")
-            await Feed().wait(20)
+            await Notifier().wait(20)
             return Response(200)
 
         await recorder.answer("compute", poll, request("/poll"))

@@ -13,7 +13,7 @@ from websockets.asyncio.client import connect
 from core.api.server import ApiServer
 from core.http import websocket
 from core.http.server import Request, Response
-from core.http.websocket import Joining, WebSocket
+from core.http.websocket import WebSocket, WebSocketUpgrade
 
 
 def on_server(talk: Callable[[WebSocket], Awaitable[None]], work: Callable[[str], Awaitable[None]]):
@@ -22,7 +22,7 @@ def on_server(talk: Callable[[WebSocket], Awaitable[None]], work: Callable[[str]
     async def answer(request: Request) -> Response:
         if not websocket.is_offered(request):
             return Response(200, (), b"plain")
-        return Joining(talk, "binary")
+        return WebSocketUpgrade(talk, "binary")
 
     async def run() -> None:
         server = ApiServer(answer)

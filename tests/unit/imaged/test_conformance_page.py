@@ -6,7 +6,7 @@ import re
 from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
-from tests.support.image_harness import ImageSite
+from tests.support.image_harness import ImageHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-image.md"
 ROW = re.compile(r"^\| `(?P<method>[A-Z]+) (?P<path>[^`]+)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)
@@ -15,7 +15,7 @@ GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 
 def test_the_page_lists_every_operation_and_no_other(tmp_path: Path) -> None:
     """Compared with the routing table itself."""
-    site = ImageSite(tmp_path)
+    site = ImageHarness(tmp_path)
     page = PAGE.read_text()
     listed = [(row["method"], row["path"], row["rule"]) for row in ROW.finditer(page)]
     served = [

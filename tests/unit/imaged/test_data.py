@@ -12,7 +12,7 @@ from core.http.message import Body, BodyTruncated
 from core.http.server import Request
 from imaged.db import images
 from imaged.job_queue import JOBS
-from tests.support.image_harness import MIB, OCTETS, ImageSite
+from tests.support.image_harness import MIB, OCTETS, ImageHarness
 
 
 def patterned(size: int, seed: int = 7) -> bytes:
@@ -24,7 +24,7 @@ def patterned(size: int, seed: int = 7) -> bytes:
     return b"".join(blocks)[:size]
 
 
-def test_what_goes_up_comes_down(site: ImageSite) -> None:
+def test_what_goes_up_comes_down(site: ImageHarness) -> None:
     """Exact bytes, size and both hashes; zeros take no room; the volume is frozen, under a name of the service's own."""
     data = patterned(9 * MIB + 123)
     image = site.image(data)
@@ -49,7 +49,7 @@ def test_what_goes_up_comes_down(site: ImageSite) -> None:
 
 
 @pytest.mark.parametrize("size", [0, 1, 4096, 4 * MIB, 4 * MIB + 1])
-def test_every_size_fits(site: ImageSite, size: int) -> None:
+def test_every_size_fits(site: ImageHarness, size: int) -> None:
     """Also none at all."""
     data = patterned(size)
     image = site.image(data)
@@ -57,7 +57,7 @@ def test_every_size_fits(site: ImageSite, size: int) -> None:
     assert site.call("GET", f"/v2/images/{image['id']}/file").raw == data
 
 
-def test_a_queued_image_has_no_bytes(site: ImageSite) -> None:
+def test_a_queued_image_has_no_bytes(site: ImageHarness) -> None:
     """204, and no hash is shown before the image is active."""
     image = site.image()
     reply = site.call("GET", f"/v2/images/{image['id']}/file")
@@ -76,7 +76,7 @@ def test_a_queued_image_has_no_bytes(site: ImageSite) -> None:
         ("bytes=50-500", 50, 100),
     ],
 )
-def test_ranges(site: ImageSite, wanted: str, begin: int, end: int) -> None:
+def test_ranges(site: ImageHarness, wanted: str, begin: int, end: int) -> None:
     """One run of bytes: 206 with its place."""
     data = bytes(range(100))
     image = site.image(data)["id"]
@@ -88,7 +88,7 @@ def test_ranges(site: ImageSite, wanted: str, begin: int, end: int) -> None:
 @pytest.mark.parametrize(
     "wanted", ["bytes=100-", "bytes=5-4", "bytes=-0", "bytes=-", "bytes=0-1,3-4", "lines=1-2", "x"]
 )
-def test_a_range_that_is_none_is_refused(site: ImageSite, wanted: str) -> None:
+def test_a_range_that_is_none_is_refused(site: ImageHarness, wanted: str) -> None:
     """416 with the size."""
     image = site.image(bytes(100))["id"]
     reply = site.call("GET", f"/v2/images/{image}/file", headers={"range": wanted})
@@ -96,7 +96,7 @@ def test_a_range_that_is_none_is_refused(site: ImageSite, wanted: str) -> None:
     assert reply.headers["content-range"] == "bytes */100"
 
 
-def test_an_old_client_asks_with_content_range(site: ImageSite) -> None:
+def test_an_old_client_asks_with_content_range(site: ImageHarness) -> None:
     """As the API once had it."""
     image = site.image(bytes(range(100)))["id"]
     headers = {"content-range": "bytes 10-19/100"}
@@ -104,7 +104,7 @@ def test_an_old_client_asks_with_content_range(site: ImageSite) -> None:
     assert (reply.status, reply.raw) == (206, bytes(range(10, 20)))
 
 
-def test_bytes_are_given_once(site: ImageSite) -> None:
+def test_bytes_are_given_once(site: ImageHarness) -> None:
     """A second upload is a conflict, and changes nothing."""
     image = site.image(b"first")["id"]
     assert site.upload(image, b"second").status == 409
@@ -122,7 +122,7 @@ def test_bytes_are_given_once(site: ImageSite) -> None:
     ],
 )
 def test_uploads_that_contradict_themselves(
-    site: ImageSite, headers: dict[str, str], status: int
+    site: ImageHarness, headers: dict[str, str], status: int
 ) -> None:
     """Refused, and the image can be tried again."""
     image = site.image()["id"]
@@ -131,7 +131,7 @@ def test_uploads_that_contradict_themselves(
     assert site.upload(image, b"data").status == 204
 
 
-def test_only_who_may_uploads(site: ImageSite) -> None:
+def test_only_who_may_uploads(site: ImageHarness) -> None:
     """The owner's members and administrators; formats must be known."""
     image = site.image(visibility="community")["id"]
     assert site.upload(image, b"x", who="member@other").status == 403
@@ -143,14 +143,14 @@ def test_only_who_may_uploads(site: ImageSite) -> None:
 
 def test_too_large_an_image_is_refused(tmp_path: Any) -> None:
     """413, whether it says so or not."""
-    site = ImageSite(tmp_path, settings={"image_bytes_max": 1000})
+    site = ImageHarness(tmp_path, settings={"image_bytes_max": 1000})
     image = site.image()["id"]
     assert site.upload(image, bytes(1001)).status == 413
     assert site.upload(image, bytes(1000)).status == 204
     site.close()
 
 
-def test_an_upload_that_breaks_off_leaves_a_queued_image(site: ImageSite) -> None:
+def test_an_upload_that_breaks_off_leaves_a_queued_image(site: ImageHarness) -> None:
     """The client goes away in the middle: nothing of it stays, and another upload works."""
     image = site.image()["id"]
     sent = {b"x-auth-token": b"member", b"content-type": b"application/octet-stream"}
@@ -165,7 +165,7 @@ def test_an_upload_that_breaks_off_leaves_a_queued_image(site: ImageSite) -> Non
     assert site.upload(image, b"whole").status == 204
 
 
-def test_deleting_while_bytes_come_in_ends_the_upload(site: ImageSite) -> None:
+def test_deleting_while_bytes_come_in_ends_the_upload(site: ImageHarness) -> None:
     """The upload is told 410; nothing is left of the image."""
     image = site.image()["id"]
     sent = {b"x-auth-token": b"member", b"content-type": b"application/octet-stream"}
@@ -188,7 +188,7 @@ def test_deleting_while_bytes_come_in_ends_the_upload(site: ImageSite) -> None:
     assert volumes_of(site) == set()
 
 
-def row_of(site: ImageSite, image_id: str) -> Any:
+def row_of(site: ImageHarness, image_id: str) -> Any:
     async def look() -> Any:
         async with site.database.read() as db:
             return await images.rows.by_id(db, images.TABLE, image_id)
@@ -196,11 +196,11 @@ def row_of(site: ImageSite, image_id: str) -> Any:
     return site.run(look())
 
 
-def volumes_of(site: ImageSite) -> set[str]:
+def volumes_of(site: ImageHarness) -> set[str]:
     return set(site.volumes._volumes)  # type: ignore[attr-defined]
 
 
-def test_staged_bytes_are_imported(site: ImageSite) -> None:
+def test_staged_bytes_are_imported(site: ImageHarness) -> None:
     """Stage, import, active: with a task that says so."""
     data = patterned(3 * MIB)
     image = site.image()["id"]
@@ -241,14 +241,14 @@ def test_staged_bytes_are_imported(site: ImageSite) -> None:
         {"method": {"name": "web-download", "uri": "http://x"}, "all_stores": "yes"},
     ],
 )
-def test_imports_that_are_none_are_refused(site: ImageSite, body: object) -> None:
+def test_imports_that_are_none_are_refused(site: ImageHarness, body: object) -> None:
     """400, and the image stays as it is."""
     image = site.image()["id"]
     assert site.call("POST", f"/v2/images/{image}/import", body).status == 400
     assert site.show(image)["status"] == "queued"
 
 
-def test_a_volume_becomes_an_image_without_a_copy(site: ImageSite) -> None:
+def test_a_volume_becomes_an_image_without_a_copy(site: ImageHarness) -> None:
     """Services name a frozen volume: active at once, its hash follows, holes included; the volume may go."""
     data = patterned(MIB) + bytes(MIB)
 
@@ -295,7 +295,7 @@ def test_a_volume_becomes_an_image_without_a_copy(site: ImageSite) -> None:
     assert site.call("GET", f"/v2/images/{image}/file").raw == data
 
 
-def test_a_location_with_a_hash_is_active_when_its_bytes_have_proved_it(site: ImageSite) -> None:
+def test_a_location_with_a_hash_is_active_when_its_bytes_have_proved_it(site: ImageHarness) -> None:
     """Importing until then; with another hash it is queued again, and its task says why."""
     data = patterned(MIB)
 
@@ -324,7 +324,7 @@ def test_a_location_with_a_hash_is_active_when_its_bytes_have_proved_it(site: Im
         assert ("not matched" in task["message"]) is (result == "failure")
 
 
-def test_clones_outlive_the_image(site: ImageSite) -> None:
+def test_clones_outlive_the_image(site: ImageHarness) -> None:
     """A volume that began from an image reads on after the image is gone, whose id nobody gets again."""
     data = patterned(MIB)
     image = site.image(data)["id"]
@@ -339,7 +339,7 @@ def test_clones_outlive_the_image(site: ImageSite) -> None:
 
 
 @pytest.mark.parametrize("where", ["file", "stage"])
-def test_an_upload_that_died_with_its_process_is_undone(site: ImageSite, where: str) -> None:
+def test_an_upload_that_died_with_its_process_is_undone(site: ImageHarness, where: str) -> None:
     """Whoever starts on the same machine puts the image back; bytes of it go."""
     image = site.image()["id"]
     site.dawdle(image, b"half", where)
@@ -350,7 +350,7 @@ def test_an_upload_that_died_with_its_process_is_undone(site: ImageSite, where: 
     assert site.upload(image, b"again").status == 204
 
 
-def test_another_machine_waits_for_the_lease_to_end(site: ImageSite) -> None:
+def test_another_machine_waits_for_the_lease_to_end(site: ImageHarness) -> None:
     """What a process elsewhere works on is left alone until it has been silent for too long."""
     image = site.image()["id"]
     site.dawdle(image, b"half")
@@ -363,7 +363,7 @@ def test_another_machine_waits_for_the_lease_to_end(site: ImageSite) -> None:
 
 
 @pytest.mark.parametrize("ends", ["cancelled", "late"])
-def test_an_upload_that_was_taken_for_dead_touches_nothing(site: ImageSite, ends: str) -> None:
+def test_an_upload_that_was_taken_for_dead_touches_nothing(site: ImageHarness, ends: str) -> None:
     """Another one has made the image active; the first ends, in one way or the other: the image is whole, nothing is left over."""
     image = site.image()["id"]
     first = site.dawdle(image, b"firs")
@@ -383,7 +383,7 @@ def test_an_upload_that_was_taken_for_dead_touches_nothing(site: ImageSite, ends
     assert volumes_of(site) == {site.volume_of(image)}
 
 
-def die_at_work(site: ImageSite) -> None:
+def die_at_work(site: ImageHarness) -> None:
     """A process takes all jobs there are and dies; another one starts on the same machine."""
 
     async def claim() -> None:
@@ -394,7 +394,7 @@ def die_at_work(site: ImageSite) -> None:
     site.start()
 
 
-def test_an_import_that_died_fails_and_can_be_repeated(site: ImageSite) -> None:
+def test_an_import_that_died_fails_and_can_be_repeated(site: ImageHarness) -> None:
     """The staged bytes are still there."""
     image = site.image()["id"]
     site.stage(image, b"staged")
@@ -411,7 +411,7 @@ def test_an_import_that_died_fails_and_can_be_repeated(site: ImageSite) -> None:
     assert site.call("GET", f"/v2/images/{image}/file").raw == b"staged"
 
 
-def test_a_deletion_is_finished_after_a_restart(site: ImageSite) -> None:
+def test_a_deletion_is_finished_after_a_restart(site: ImageHarness) -> None:
     """The row stays until the volumes are gone, and nobody sees it."""
     image = site.image(b"x")["id"]
     site.call("DELETE", f"/v2/images/{image}")
@@ -422,7 +422,7 @@ def test_a_deletion_is_finished_after_a_restart(site: ImageSite) -> None:
     assert volumes_of(site) == set()
 
 
-def test_formats_stay_what_the_bytes_were_screened_as(site: ImageSite) -> None:
+def test_formats_stay_what_the_bytes_were_screened_as(site: ImageHarness) -> None:
     """An active raw image never becomes a qcow2 one by a patch (CVE-2024-40767)."""
     image = site.image(b"x")["id"]
     assert (
@@ -441,7 +441,7 @@ def test_properties_are_protected_by_role(tmp_path: Any) -> None:
         {"pattern": "licence.*", "create": ["admin"], "read": ["admin", "member"]},
         {"pattern": "secret", "create": ["@"], "read": ["admin"], "update": ["!"], "delete": ["@"]},
     ]
-    site = ImageSite(tmp_path, settings={"property_protection": rules})
+    site = ImageHarness(tmp_path, settings={"property_protection": rules})
     assert site.call("POST", "/v2/images", {"licence_key": "1"}).status == 403
     assert site.call("POST", "/v2/images", {"unnamed": "1"}).status == 403
     made = site.call("POST", "/v2/images", {"licence_key": "1"}, who="admin@demo").body["id"]
@@ -455,7 +455,7 @@ def test_properties_are_protected_by_role(tmp_path: Any) -> None:
     site.close()
 
 
-def test_a_project_is_held_to_its_limits(site: ImageSite) -> None:
+def test_a_project_is_held_to_its_limits(site: ImageHarness) -> None:
     """Images, bytes and uploads under way are counted; what is over is 413, and usage says so."""
     site.limit(image_count_total=2, image_size_total=3, image_stage_total=1)
     first, second = site.image(bytes(2 * MIB)), site.image()
@@ -470,7 +470,7 @@ def test_a_project_is_held_to_its_limits(site: ImageSite) -> None:
 
 
 @pytest.mark.parametrize("where", ["file", "stage"])
-def test_bytes_that_nobody_announced_end_at_the_limit(site: ImageSite, where: str) -> None:
+def test_bytes_that_nobody_announced_end_at_the_limit(site: ImageHarness, where: str) -> None:
     """The end of the body is not waited for."""
     site.limit(image_size_total=1, image_stage_total=1)
     image = site.image()["id"]
@@ -482,7 +482,7 @@ def test_bytes_that_nobody_announced_end_at_the_limit(site: ImageSite, where: st
 
 @pytest.mark.parametrize("where", ["file", "stage"])
 def test_of_two_uploads_that_fit_alone_the_later_one_is_refused(
-    site: ImageSite, where: str
+    site: ImageHarness, where: str
 ) -> None:
     """Bytes count when they are there, so room is asked for again then."""
     site.limit(image_size_total=3, image_stage_total=3)

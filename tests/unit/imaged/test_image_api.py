@@ -16,7 +16,7 @@ from imaged.db import images
 from imaged.image_api import ImageAPI, Location
 from imaged.job_queue import JOBS
 from imaged.worker import SIDE_BY_SIDE
-from tests.support.image_harness import MIB, PROJECTS, ImageSite
+from tests.support.image_harness import MIB, PROJECTS, ImageHarness
 
 RAW = {"name": "made", "disk_format": "raw", "container_format": "bare"}
 
@@ -26,7 +26,10 @@ class Aborted(Exception):
 
 
 def writing(
-    site: ImageSite, work: Callable[[ImageAPI, Connection], Awaitable[Any]], *, fails: bool = False
+    site: ImageHarness,
+    work: Callable[[ImageAPI, Connection], Awaitable[Any]],
+    *,
+    fails: bool = False,
 ) -> Any:
     """Do something in a transaction of ours."""
 
@@ -40,7 +43,7 @@ def writing(
     return site.run(run())
 
 
-def frozen(site: ImageSite, data: bytes) -> Location:
+def frozen(site: ImageHarness, data: bytes) -> Location:
     """A snapshot of a volume."""
 
     async def work() -> None:
@@ -54,7 +57,7 @@ def frozen(site: ImageSite, data: bytes) -> Location:
     return Location("vol", "snap")
 
 
-def test_an_image_is_found_by_whoever_may_see_it(site: ImageSite) -> None:
+def test_an_image_is_found_by_whoever_may_see_it(site: ImageHarness) -> None:
     """By id or by a name that only one has; another project's private one is not there; properties that are protected are not told."""
     mine = site.image(bytes(MIB), name="mine", visibility="private", os_distro="debian")["id"]
     site.image(name="twice"), site.image(name="twice")
@@ -73,7 +76,7 @@ def test_an_image_is_found_by_whoever_may_see_it(site: ImageSite) -> None:
         look("member", "twice")
 
 
-def test_an_image_and_its_contents_are_begun_in_the_callers_transaction(site: ImageSite) -> None:
+def test_an_image_and_its_contents_are_begun_in_the_callers_transaction(site: ImageHarness) -> None:
     """With it they come, without it nothing is left; the contents are those of the snapshot, by a job of the image service."""
     source = frozen(site, b"contents")
 
@@ -97,7 +100,7 @@ def test_an_image_and_its_contents_are_begun_in_the_callers_transaction(site: Im
     assert (place.volume_id, place.snapshot_id) == (site.volume_of(image),) * 2
 
 
-def test_contents_that_are_gone_kill_the_image(site: ImageSite) -> None:
+def test_contents_that_are_gone_kill_the_image(site: ImageHarness) -> None:
     """It never stays between two states, and nothing of the attempt is left."""
     image = site.image()["id"]
     writing(site, lambda api, db: api.fill(db, image, Location("vol", "gone")))
@@ -110,7 +113,7 @@ def test_contents_that_are_gone_kill_the_image(site: ImageSite) -> None:
         site.run(ImageAPI(site.library).location(image))
 
 
-def test_a_process_that_dies_does_not_lose_the_contents(site: ImageSite) -> None:
+def test_a_process_that_dies_does_not_lose_the_contents(site: ImageHarness) -> None:
     """Whoever finds the job goes on with a volume of its own; the half-made one of the dead goes."""
     source = frozen(site, b"contents")
     image = site.image()["id"]
@@ -126,7 +129,7 @@ def test_a_process_that_dies_does_not_lose_the_contents(site: ImageSite) -> None
     assert set(site.volumes._volumes) == {"vol", site.volume_of(image)}  # type: ignore[attr-defined]
 
 
-def test_an_image_without_bytes_says_what_it_is_in_its_properties(site: ImageSite) -> None:
+def test_an_image_without_bytes_says_what_it_is_in_its_properties(site: ImageHarness) -> None:
     """As Compute's images of servers on volumes: active, empty, and told apart by a property that a service adds."""
 
     async def make(api: ImageAPI, db: Connection) -> str:
@@ -148,7 +151,7 @@ def test_an_image_without_bytes_says_what_it_is_in_its_properties(site: ImageSit
     assert site.call("GET", f"/v2/images/{image}").status == 404
 
 
-def test_a_project_is_held_to_its_limits_and_the_service_to_none(site: ImageSite) -> None:
+def test_a_project_is_held_to_its_limits_and_the_service_to_none(site: ImageHarness) -> None:
     """What is over is refused with `OverQuota`, and nothing of the transaction is there."""
     site.limit(image_count_total=1)
     site.image()
@@ -162,7 +165,7 @@ def test_a_project_is_held_to_its_limits_and_the_service_to_none(site: ImageSite
         assert writing(site, lambda api, db: api.create(db, own, RAW)).status == "queued"
 
 
-def test_images_of_volumes_that_are_begun_together_share_the_room(site: ImageSite) -> None:
+def test_images_of_volumes_that_are_begun_together_share_the_room(site: ImageHarness) -> None:
     """Each fitted when it was asked for; the one that is over when its contents come is killed, and its task says why."""
     site.limit(image_size_total=1)
     source, both = frozen(site, b"contents"), [site.image()["id"] for _ in range(2)]
@@ -180,7 +183,7 @@ def test_images_of_volumes_that_are_begun_together_share_the_room(site: ImageSit
     assert site.call("GET", "/v2/info/usage").body["usage"]["image_size_total"]["usage"] == 1
 
 
-def test_contents_do_not_wait_for_the_hashes_of_other_images(site: ImageSite) -> None:
+def test_contents_do_not_wait_for_the_hashes_of_other_images(site: ImageHarness) -> None:
     """Those take minutes each, and one project may have many."""
     source, image = frozen(site, b"contents"), site.image()["id"]
     owner = PROJECTS["demo"]

@@ -6,18 +6,18 @@ import uuid
 
 import pytest
 
-from tests.support.image_harness import OCTETS, PROJECTS, ImageSite
+from tests.support.image_harness import OCTETS, PROJECTS, ImageHarness
 
 BAD = "00000000-0000-4000-8000-000000000000"
 
 
-def ids(site: ImageSite, query: str = "", who: str = "member") -> list[str]:
+def ids(site: ImageHarness, query: str = "", who: str = "member") -> list[str]:
     reply = site.call("GET", f"/v2/images{query}", who=who)
     assert reply.status == 200, reply
     return [image["id"] for image in reply.body["images"]]
 
 
-def test_a_new_image_is_queued_and_shown_as_the_schema_says(site: ImageSite) -> None:
+def test_a_new_image_is_queued_and_shown_as_the_schema_says(site: ImageHarness) -> None:
     """Every attribute of the schema is there; the answer names import methods and the store."""
     reply = site.call(
         "POST", "/v2/images", {"name": "one", "os_distro": "debian", "tags": ["a", "a"]}
@@ -39,7 +39,7 @@ def test_a_new_image_is_queued_and_shown_as_the_schema_says(site: ImageSite) -> 
     assert {name for name in schema if name not in body} == {"locations", "direct_url", "stores"}
 
 
-def test_an_id_is_given_once(site: ImageSite) -> None:
+def test_an_id_is_given_once(site: ImageHarness) -> None:
     """A second image of the same id is a conflict."""
     given = str(uuid.uuid4())
     assert site.image(id=given)["id"] == given
@@ -69,12 +69,12 @@ def test_an_id_is_given_once(site: ImageSite) -> None:
         ("x", 400),
     ],
 )
-def test_what_an_image_cannot_be_is_refused(site: ImageSite, body: object, status: int) -> None:
+def test_what_an_image_cannot_be_is_refused(site: ImageHarness, body: object, status: int) -> None:
     """Wrong values are 400, attributes that are not the client's 403."""
     assert site.call("POST", "/v2/images", body).status == status
 
 
-def test_only_administrators_publish_and_make_images_for_others(site: ImageSite) -> None:
+def test_only_administrators_publish_and_make_images_for_others(site: ImageHarness) -> None:
     """`publicize_image` and ownership have their rules; readers make nothing."""
     assert site.call("POST", "/v2/images", {"visibility": "public"}).status == 403
     assert site.call("POST", "/v2/images", {"owner": PROJECTS["other"]}).status == 403
@@ -83,7 +83,7 @@ def test_only_administrators_publish_and_make_images_for_others(site: ImageSite)
     assert site.call("POST", "/v2/images", {}, who=None).status == 401
 
 
-def test_visibility_decides_who_sees_an_image(site: ImageSite) -> None:
+def test_visibility_decides_who_sees_an_image(site: ImageHarness) -> None:
     """Public to all, community by name or on request, private to the project alone."""
     public = site.image(who="admin", visibility="public")["id"]
     community = site.image(visibility="community")["id"]
@@ -111,7 +111,7 @@ def test_visibility_decides_who_sees_an_image(site: ImageSite) -> None:
     assert private in ids(site, who="admin")
 
 
-def test_both_forms_of_patch_change_an_image(site: ImageSite) -> None:
+def test_both_forms_of_patch_change_an_image(site: ImageHarness) -> None:
     """Replace, add and remove, with the pointers' escapes; order matters, and all or nothing is done."""
     image = site.image(name="a", old="1")["id"]
     done = site.patch(
@@ -166,13 +166,13 @@ def test_both_forms_of_patch_change_an_image(site: ImageSite) -> None:
         ("x", 400),
     ],
 )
-def test_a_patch_that_is_none_is_refused(site: ImageSite, change: object, status: int) -> None:
+def test_a_patch_that_is_none_is_refused(site: ImageHarness, change: object, status: int) -> None:
     """Wrong operations, pointers and values are 400; what is not the client's 403."""
     image = site.image()["id"]
     assert site.patch(image, change).status == status  # type: ignore[arg-type]
 
 
-def test_lists_are_filtered_sorted_and_paged(site: ImageSite) -> None:
+def test_lists_are_filtered_sorted_and_paged(site: ImageHarness) -> None:
     """Filters of every kind; both syntaxes of sorting; links lead through all pages."""
     for number in range(5):
         site.image(
@@ -228,12 +228,12 @@ def test_lists_are_filtered_sorted_and_paged(site: ImageSite) -> None:
         "changes-since=2001-01-01",
     ],
 )
-def test_a_list_that_cannot_be_made_is_refused(site: ImageSite, query: str) -> None:
+def test_a_list_that_cannot_be_made_is_refused(site: ImageHarness, query: str) -> None:
     """400 for each wrong parameter."""
     assert site.call("GET", f"/v2/images?{query}").status == 400
 
 
-def test_hidden_images_are_listed_on_request_only(site: ImageSite) -> None:
+def test_hidden_images_are_listed_on_request_only(site: ImageHarness) -> None:
     """`os_hidden` takes an image out of lists, not out of sight."""
     image = site.image(os_hidden=True)["id"]
     assert ids(site) == []
@@ -241,7 +241,7 @@ def test_hidden_images_are_listed_on_request_only(site: ImageSite) -> None:
     assert site.show(image)["os_hidden"] is True
 
 
-def test_a_protected_image_is_not_deleted(site: ImageSite) -> None:
+def test_a_protected_image_is_not_deleted(site: ImageHarness) -> None:
     """Until the protection is taken off."""
     image = site.image(b"x", protected=True)["id"]
     assert site.call("DELETE", f"/v2/images/{image}").status == 403
@@ -251,7 +251,7 @@ def test_a_protected_image_is_not_deleted(site: ImageSite) -> None:
     assert site.call("DELETE", f"/v2/images/{image}").status == 404
 
 
-def test_sharing_takes_two(site: ImageSite) -> None:
+def test_sharing_takes_two(site: ImageHarness) -> None:
     """The owner adds a member, the member accepts; only then is it in the member's lists."""
     image = site.image(b"x")["id"]
     path, other = f"/v2/images/{image}/members", PROJECTS["other"]
@@ -292,7 +292,7 @@ def test_sharing_takes_two(site: ImageSite) -> None:
     assert site.call("POST", f"/v2/images/{private}/members", {"member": other}).status == 403
 
 
-def test_tags_come_and_go_one_by_one(site: ImageSite) -> None:
+def test_tags_come_and_go_one_by_one(site: ImageHarness) -> None:
     """PUT twice is no error, DELETE of what is not there is 404."""
     image = site.image()["id"]
     path = f"/v2/images/{image}/tags"
@@ -307,7 +307,7 @@ def test_tags_come_and_go_one_by_one(site: ImageSite) -> None:
     assert site.call("PUT", f"{path}/{'x' * 256}").status == 400
 
 
-def test_out_of_service_and_back(site: ImageSite) -> None:
+def test_out_of_service_and_back(site: ImageHarness) -> None:
     """A deactivated image is downloaded by administrators alone."""
     image = site.image(b"bytes")["id"]
     file, act = f"/v2/images/{image}/file", f"/v2/images/{image}/actions"
@@ -322,7 +322,7 @@ def test_out_of_service_and_back(site: ImageSite) -> None:
     assert site.call("POST", f"/v2/images/{queued}/actions/deactivate").status == 400
 
 
-def test_versions_stores_methods_and_absent_caches(site: ImageSite) -> None:
+def test_versions_stores_methods_and_absent_caches(site: ImageHarness) -> None:
     """Discovery without a token; what is not built is not found."""
     reply = site.call("GET", "/", who=None)
     assert reply.status == 300
@@ -337,7 +337,7 @@ def test_versions_stores_methods_and_absent_caches(site: ImageSite) -> None:
     assert usage["image_count_total"] == {"usage": 0, "limit": -1}
 
 
-def test_refusals_come_as_the_client_reads_them(site: ImageSite) -> None:
+def test_refusals_come_as_the_client_reads_them(site: ImageHarness) -> None:
     """JSON to who asks for JSON; a page, with the message escaped, to everybody else."""
     path = "/v2/images/%3Cscript%3E"
     told = site.call("GET", path).body
@@ -352,7 +352,7 @@ def test_refusals_come_as_the_client_reads_them(site: ImageSite) -> None:
     assert b"&lt;script&gt;" in page.raw
 
 
-def test_a_browser_uploads_from_the_page_of_a_dashboard(site: ImageSite) -> None:
+def test_a_browser_uploads_from_the_page_of_a_dashboard(site: ImageHarness) -> None:
     """It asks first, without a token, and then sends the bytes with its user's."""
     image = site.image()["id"]
     origin = {"Origin": "https://dashboard.test"}

@@ -13,7 +13,7 @@ from core.sql.rows import Row
 from imaged.db import images
 from imaged.ingest.importer import telling
 from tests.support import disk_images as made
-from tests.support.image_harness import MIB, OCTETS, PROJECTS, ImageSite
+from tests.support.image_harness import MIB, OCTETS, PROJECTS, ImageHarness
 from tests.support.web_server import WebServer
 
 
@@ -25,15 +25,15 @@ def web() -> Iterator[WebServer]:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[ImageSite]:
+def site(tmp_path: Path) -> Iterator[ImageHarness]:
     """A service that may fetch from the loopback."""
-    site = ImageSite(tmp_path, settings={"download_allow": ["127.0.0.0/8"]})
+    site = ImageHarness(tmp_path, settings={"download_allow": ["127.0.0.0/8"]})
     yield site
     site.close()
 
 
 @pytest.mark.parametrize("manner", ["plain", "chunked", "endless", "hinted", "redirected"])
-def test_an_image_comes_from_the_web(site: ImageSite, web: WebServer, manner: str) -> None:
+def test_an_image_comes_from_the_web(site: ImageHarness, web: WebServer, manner: str) -> None:
     """However its end is told, and through redirects."""
     data = bytes(range(256)) * 20_000
     web.files["/image"] = data
@@ -53,7 +53,7 @@ def test_an_image_comes_from_the_web(site: ImageSite, web: WebServer, manner: st
     [("/missing", "404"), ("/short", "too early"), ("/circle", "redirects"), ("/odd", "http")],
 )
 def test_a_download_that_fails_leaves_a_queued_image(
-    site: ImageSite, web: WebServer, path: str, reason: str
+    site: ImageHarness, web: WebServer, path: str, reason: str
 ) -> None:
     """The task says why, and nothing of the bytes stays."""
     web.files["/short"] = bytes(MIB)
@@ -69,7 +69,7 @@ def test_a_download_that_fails_leaves_a_queued_image(
     assert not site.volumes._volumes  # type: ignore[attr-defined]
 
 
-def test_a_task_says_how_much_has_come(site: ImageSite) -> None:
+def test_a_task_says_how_much_has_come(site: ImageHarness) -> None:
     """Now and then; without the whole where the server does not say it."""
 
     def message() -> str:
@@ -93,13 +93,13 @@ def test_a_task_says_how_much_has_come(site: ImageSite) -> None:
     assert message() == "Copied 4 MiB"
 
 
-def test_a_host_that_is_nowhere_fails_the_import(site: ImageSite) -> None:
+def test_a_host_that_is_nowhere_fails_the_import(site: ImageHarness) -> None:
     """In the task, because names are looked up late."""
     image = site.fetch("http://does-not.invalid/image")
     assert image["os_glance_failed_import"] == "ringstack"
 
 
-def test_an_upload_that_is_faster_than_an_import_has_the_image(site: ImageSite) -> None:
+def test_an_upload_that_is_faster_than_an_import_has_the_image(site: ImageHarness) -> None:
     """The import fails, and does not stay an "active task" of the image."""
     name = site.image()["id"]
     method = {"name": "web-download", "uri": "http://127.0.0.1:1/image"}
@@ -117,7 +117,9 @@ def test_an_upload_that_is_faster_than_an_import_has_the_image(site: ImageSite) 
     assert found["task_id"] is None
 
 
-def test_bytes_that_were_staged_before_an_import_are_kept(site: ImageSite, web: WebServer) -> None:
+def test_bytes_that_were_staged_before_an_import_are_kept(
+    site: ImageHarness, web: WebServer
+) -> None:
     """The import from the web fails; what its owner has staged meanwhile is what he imports then."""
     web.files["/short"] = bytes(MIB)
     web.short.add("/short")
@@ -136,7 +138,7 @@ def test_bytes_that_were_staged_before_an_import_are_kept(site: ImageSite, web: 
 
 
 @pytest.mark.parametrize("resource", ["image_count_total", "image_size_total"])
-def test_a_task_is_held_to_the_limits(site: ImageSite, web: WebServer, resource: str) -> None:
+def test_a_task_is_held_to_the_limits(site: ImageHarness, web: WebServer, resource: str) -> None:
     """It makes an image and imports it: 413 as for either."""
     site.limit(**{resource: 0})
     given = {"import_from": f"{web.url}/disk", "import_from_format": "raw", "image_properties": {}}
@@ -145,7 +147,9 @@ def test_a_task_is_held_to_the_limits(site: ImageSite, web: WebServer, resource:
 
 
 @pytest.mark.parametrize("announced", [True, False])
-def test_a_download_is_held_to_the_limits(site: ImageSite, web: WebServer, announced: bool) -> None:
+def test_a_download_is_held_to_the_limits(
+    site: ImageHarness, web: WebServer, announced: bool
+) -> None:
     """What fits exactly comes; of a byte more nothing stays, and the task says why."""
     site.limit(image_size_total=2)
     web.files |= {"/fits": b"x" * (2 * MIB), "/more": b"x" * (2 * MIB + 1)}
@@ -158,7 +162,7 @@ def test_a_download_is_held_to_the_limits(site: ImageSite, web: WebServer, annou
 
 
 @pytest.mark.parametrize("late", [False, True])
-def test_staged_bytes_are_imported_only_into_room(site: ImageSite, late: bool) -> None:
+def test_staged_bytes_are_imported_only_into_room(site: ImageHarness, late: bool) -> None:
     """Refused at once, or when others have taken it since; they stay staged."""
     site.limit(image_size_total=3)
     staged = site.image()["id"]
@@ -171,7 +175,7 @@ def test_staged_bytes_are_imported_only_into_room(site: ImageSite, late: bool) -
     assert site.show(staged)["status"] == "uploading"
 
 
-def test_a_download_asks_for_room_again_at_its_end(site: ImageSite, web: WebServer) -> None:
+def test_a_download_asks_for_room_again_at_its_end(site: ImageHarness, web: WebServer) -> None:
     """Somebody else has taken it while the bytes were written."""
     site.limit(image_size_total=1)
     web.files["/disk"] = b"x" * 1000
@@ -184,7 +188,7 @@ def test_a_download_asks_for_room_again_at_its_end(site: ImageSite, web: WebServ
     assert site.volume_of(image["id"]) == ""
 
 
-def test_a_task_makes_an_image(site: ImageSite, web: WebServer) -> None:
+def test_a_task_makes_an_image(site: ImageHarness, web: WebServer) -> None:
     """The older API: administrators only; the image belongs to their project."""
     web.files["/disk"] = made.qcow2()
     given = {
@@ -233,7 +237,7 @@ def test_a_task_makes_an_image(site: ImageSite, web: WebServer) -> None:
         },
     ],
 )
-def test_tasks_that_are_none_are_refused(site: ImageSite, body: object) -> None:
+def test_tasks_that_are_none_are_refused(site: ImageHarness, body: object) -> None:
     """400."""
     assert site.call("POST", "/v2/tasks", body, who="admin").status == 400
 
@@ -241,7 +245,7 @@ def test_tasks_that_are_none_are_refused(site: ImageSite, body: object) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("disk_format", sorted(made.MADE))
 def test_an_imported_disk_gets_the_form_that_volumes_begin_from(
-    site: ImageSite, web: WebServer, tmp_path: Path, disk_format: str
+    site: ImageHarness, web: WebServer, tmp_path: Path, disk_format: str
 ) -> None:
     """Converted in the cage, holes left out; the bytes as given stay what is downloaded."""
     disk = made.content()
@@ -263,7 +267,7 @@ def test_an_imported_disk_gets_the_form_that_volumes_begin_from(
 
 @pytest.mark.slow
 def test_an_uploaded_disk_is_converted_when_a_volume_wants_it(
-    site: ImageSite, tmp_path: Path
+    site: ImageHarness, tmp_path: Path
 ) -> None:
     """Asking for locations makes the form; asking again finds it."""
     image = site.image(made.made(tmp_path, "qcow2"), disk_format="qcow2")
@@ -278,7 +282,7 @@ def test_an_uploaded_disk_is_converted_when_a_volume_wants_it(
 
 
 @pytest.mark.slow
-def test_a_disk_that_cannot_be_converted_says_so(site: ImageSite) -> None:
+def test_a_disk_that_cannot_be_converted_says_so(site: ImageHarness) -> None:
     """A header that passes over bytes that are none: the image stays, a volume cannot begin from it."""
     image = site.image(made.qcow2(), disk_format="qcow2")["id"]
     path = f"/v2/images/{image}"

@@ -6,10 +6,10 @@ import pytest
 
 from core.api.fault import Fault
 from imaged import limits, quota
-from tests.support.image_harness import PROJECTS, ImageSite
+from tests.support.image_harness import PROJECTS, ImageHarness
 
 
-def test_limits_of_a_project(site: ImageSite) -> None:
+def test_limits_of_a_project(site: ImageHarness) -> None:
     """Defaults, what the project has instead, other services' left out; asked in the transaction that takes the room."""
 
     def of(project: str) -> dict[str, int]:

@@ -6,19 +6,19 @@ import pytest
 
 from imaged.metadefs.defaults import NAMESPACES, load
 from imaged.metadefs.schemas import CHECK_NAMESPACE
-from tests.support.image_harness import ImageSite
+from tests.support.image_harness import ImageHarness
 
 TOP = "/v2/metadefs/namespaces"
 CPU = {"title": "CPU", "type": "integer", "minimum": 1}
 
 
-def namespace(site: ImageSite, name: str = "lab", **more: object) -> str:
+def namespace(site: ImageHarness, name: str = "lab", **more: object) -> str:
     body = {"namespace": name, "visibility": "public", **more}
     assert site.call("POST", TOP, body, who="admin").status == 201
     return f"{TOP}/{name}"
 
 
-def test_a_namespace_with_everything_in_it(site: ImageSite) -> None:
+def test_a_namespace_with_everything_in_it(site: ImageHarness) -> None:
     """Made whole, shown whole, with the prefix of a resource type when one is asked for."""
     path = namespace(
         site,
@@ -45,7 +45,7 @@ def test_a_namespace_with_everything_in_it(site: ImageSite) -> None:
     assert site.call("GET", f"{path}/objects").status == 404
 
 
-def test_private_namespaces_are_their_projects(site: ImageSite) -> None:
+def test_private_namespaces_are_their_projects(site: ImageHarness) -> None:
     """Others are told that there is none; only administrators change any."""
     path = namespace(site, "inner", visibility="private", owner="d" * 32)
     public = namespace(site, "open")
@@ -63,7 +63,7 @@ def test_private_namespaces_are_their_projects(site: ImageSite) -> None:
     assert site.call("DELETE", path, who="member@other").status == 404
 
 
-def test_namespaces_change_and_are_protected(site: ImageSite) -> None:
+def test_namespaces_change_and_are_protected(site: ImageHarness) -> None:
     """A new name, a conflict, and a protection against removal."""
     path = namespace(site)
     namespace(site, "taken")
@@ -85,7 +85,7 @@ def test_namespaces_change_and_are_protected(site: ImageSite) -> None:
     ],
 )
 def test_definitions_come_and_go(
-    site: ImageSite, kind: str, body: dict[str, object], changed: dict[str, object]
+    site: ImageHarness, kind: str, body: dict[str, object], changed: dict[str, object]
 ) -> None:
     """Define, look, redefine under another name, remove one, remove all."""
     path = f"{namespace(site)}/{kind}"
@@ -103,7 +103,7 @@ def test_definitions_come_and_go(
     assert not site.call("GET", path).body[kind]
 
 
-def test_tags_are_replaced_or_added_to(site: ImageSite) -> None:
+def test_tags_are_replaced_or_added_to(site: ImageHarness) -> None:
     """All at once, one by one, renamed."""
     path = f"{namespace(site)}/tags"
 
@@ -126,7 +126,7 @@ def test_tags_are_replaced_or_added_to(site: ImageSite) -> None:
     assert names() == set()
 
 
-def test_resource_types(site: ImageSite) -> None:
+def test_resource_types(site: ImageHarness) -> None:
     """Known ones from the beginning, others from their first association."""
     path = f"{namespace(site)}/resource_types"
     types = "/v2/metadefs/resource_types"
@@ -159,14 +159,14 @@ def test_resource_types(site: ImageSite) -> None:
     ],
 )
 def test_namespaces_that_are_none_are_refused(
-    site: ImageSite, body: dict[str, object], status: int
+    site: ImageHarness, body: dict[str, object], status: int
 ) -> None:
     """And nothing of them stays."""
     assert site.call("POST", TOP, body, who="admin").status == status
     assert site.call("GET", f"{TOP}/x", who="admin").status == 404
 
 
-def test_namespaces_are_paged(site: ImageSite) -> None:
+def test_namespaces_are_paged(site: ImageHarness) -> None:
     """By links, in the order that was asked for."""
     for number in range(5):
         namespace(site, f"n{number}")
@@ -179,7 +179,7 @@ def test_namespaces_are_paged(site: ImageSite) -> None:
     assert site.call("GET", f"{TOP}?marker=nowhere").status == 404
 
 
-def test_every_schema_is_there(site: ImageSite) -> None:
+def test_every_schema_is_there(site: ImageHarness) -> None:
     """Under the name that clients build their models by."""
     schemas = [route.path for route in site.app.table.routes if "/schemas/" in route.path]
     assert len(schemas) == 16
@@ -189,7 +189,7 @@ def test_every_schema_is_there(site: ImageSite) -> None:
         assert shown["properties"]
 
 
-def test_a_new_cloud_has_definitions_for_every_kind_of_thing(site: ImageSite) -> None:
+def test_a_new_cloud_has_definitions_for_every_kind_of_thing(site: ImageHarness) -> None:
     """Dashboards have none of their own to offer; what an operator removes or has already stays as it is."""
     site.run(load(site.library))
     for kind in (

@@ -17,7 +17,7 @@ from meterd.aggregates import operations as worked_out
 from meterd.aggregates.buckets import METHODS, aggregated
 from meterd.aggregates.grid import grid_of, overlapping
 from meterd.aggregates.operations import Grid, Unaggregable, evaluate
-from meterd.aggregates.reading import VALUES_MAX, Wanted, Window, in_steps
+from meterd.aggregates.reading import VALUES_MAX, ReadRequest, Window, in_steps
 from meterd.contract import Incoming
 from meterd.metrics import archive_policy, operations
 from meterd.points import MemoryPoints, Series
@@ -70,7 +70,7 @@ def test_reading_in_pieces_changes_nothing(method: str) -> None:
     points = MemoryPoints()
     stamps = [time * SECOND for time in times]
     asyncio.run(points.write({"m": Incoming(stamps, values, 1 << 40)}))
-    (found,) = asyncio.run(in_steps(points, [Wanted("m", method, None)], HOUR, Window()))
+    (found,) = asyncio.run(in_steps(points, [ReadRequest("m", method, None)], HOUR, Window()))
     whole = aggregated(series(*zip(stamps, values, strict=True)), HOUR, method)
     assert found.timestamps.tolist() == whole.timestamps.tolist()
     assert found.values.tolist() == whole.values.tolist()
@@ -80,7 +80,7 @@ def test_only_the_span_behind_the_newest_point_is_shown() -> None:
     points = MemoryPoints()
     stamps = [hour * HOUR for hour in range(10)]
     asyncio.run(points.write({"m": Incoming(stamps, [1.0] * 10, 1 << 40)}))
-    (found,) = asyncio.run(in_steps(points, [Wanted("m", "mean", 3 * HOUR)], HOUR, Window()))
+    (found,) = asyncio.run(in_steps(points, [ReadRequest("m", "mean", 3 * HOUR)], HOUR, Window()))
     assert [time // HOUR for time in found.timestamps.tolist()] == [7, 8, 9]
 
 
@@ -89,7 +89,7 @@ def test_a_window_begins_with_a_whole_step_and_ends_before_its_end() -> None:
     stamps = [HOUR // 2 * half for half in range(10)]
     asyncio.run(points.write({"m": Incoming(stamps, [1.0] * 10, 1 << 40)}))
     window = Window(HOUR + 5, 3 * HOUR)
-    (found,) = asyncio.run(in_steps(points, [Wanted("m", "count", None)], HOUR, window))
+    (found,) = asyncio.run(in_steps(points, [ReadRequest("m", "count", None)], HOUR, window))
     assert [time // HOUR for time in found.timestamps.tolist()] == [1, 2]
     assert found.values.tolist() == [2.0, 2.0]
 
@@ -99,7 +99,7 @@ def test_too_many_values_are_refused_before_they_are_made() -> None:
     stamps = list(range(0, count * SECOND, SECOND))
     asyncio.run(points.write({"m": Incoming(stamps, [1.0] * count, 1 << 40)}))
     with pytest.raises(Refused, match="shorter time"):
-        asyncio.run(in_steps(points, [Wanted("m", "mean", None)], SECOND, Window()))
+        asyncio.run(in_steps(points, [ReadRequest("m", "mean", None)], SECOND, Window()))
 
 
 def test_metrics_must_overlap_as_much_as_is_asked() -> None:

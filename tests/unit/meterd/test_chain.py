@@ -14,7 +14,7 @@ from meterd.collection.chain import Chain
 from meterd.contract import SignedBatch
 from meterd.store.batches import JOINED_MIN, Label, RingBatches
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import MovableEnv
+from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
 from tests.support.telemetry_harness import KEY
 
@@ -89,7 +89,7 @@ def test_what_is_missing_at_the_end_is_known_by_the_node() -> None:
 
 def test_batches_stay_in_order_when_many_become_one() -> None:
     async def run() -> None:
-        env = MovableEnv()
+        env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
         kept = signed(JOINED_MIN + 10)
         for label, raw in kept:
@@ -110,7 +110,7 @@ def test_batches_stay_in_order_when_many_become_one() -> None:
 
 def test_what_is_old_is_removed() -> None:
     async def run() -> None:
-        env = MovableEnv()
+        env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
         kept = signed(2 * JOINED_MIN)
         for label, raw in kept:
@@ -127,7 +127,7 @@ def test_one_flipped_byte_of_what_was_joined_is_found_and_hides_nothing(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     async def run() -> None:
-        env = MovableEnv()
+        env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
         kept = signed(6)
         for label, raw in kept:
@@ -158,7 +158,7 @@ def test_what_is_joined_while_somebody_reads_comes_once(
     monkeypatch: pytest.MonkeyPatch, at: int
 ) -> None:
     async def run() -> None:
-        env = MovableEnv()
+        env = FakeClockEnv()
         batches = RingBatches(env, MemoryStore(env.wall_us, POLICIES))
         kept = signed(12)
         for label, raw in kept:

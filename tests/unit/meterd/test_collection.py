@@ -13,7 +13,7 @@ import pytest
 from core.errors import Unavailable
 from core.telemetry import batches
 from core.telemetry.batches import Batch, Reading
-from meterd.collection.pollsters import Levels
+from meterd.collection.pollsters import Pollsters
 from meterd.collection.settings import FILE
 from tests.support.compute_harness import PROJECTS
 from tests.support.telemetry_harness import KEY, MeterSite
@@ -168,7 +168,7 @@ def test_a_server_that_is_gone_has_ended_when_it_went(site: MeterSite) -> None:
     site.env.advance(1)
     site.call("DELETE", f"/servers/{server}")
     site.settle()
-    site.run(Levels(site.meterd).look())
+    site.run(Pollsters(site.meterd).look())
     ended = resource(site, "instance", server)["ended_at"]
     assert ended is not None
     site.run(meters.send())
@@ -185,7 +185,7 @@ def test_what_is_gone_for_long_is_forgotten_with_its_numbers(tmp_path: Path) -> 
         site.measure(host_of(site, server))
         site.call("DELETE", f"/servers/{server}")
         site.settle()
-        levels = Levels(site.meterd)
+        levels = Pollsters(site.meterd)
         site.run(levels.look())
         assert len(site.run(site.points.metric_ids())) > 10
         site.env.advance(400 * 86_400)
@@ -207,7 +207,7 @@ def test_points_of_removed_metrics_go_when_the_daemon_is_back(
             patch.setattr(site.meterd.measures, "forget", away)
             assert site.metric("DELETE", f"/v1/metric/{made}").status == 204
         assert made in site.run(site.points.metric_ids())
-        site.run(Levels(site.meterd).do_what_is_due())
+        site.run(Pollsters(site.meterd).do_what_is_due())
         assert made not in site.run(site.points.metric_ids())
 
 
@@ -246,7 +246,7 @@ def test_levels_are_looked_at_again_when_the_daemon_is_back(
             await keep(batch)
 
         async def work() -> None:
-            task = asyncio.create_task(Levels(site.meterd).run_for_ever())
+            task = asyncio.create_task(Pollsters(site.meterd).run_for_ever())
             async with asyncio.timeout(10):
                 while not await site.points.metric_ids():
                     await asyncio.sleep(0.01)
@@ -262,7 +262,7 @@ def test_levels_are_read_from_rows(site: MeterSite) -> None:
     made = site.call("POST", "/volumes", body, prefix=f"/volume/v3/{PROJECTS['demo']}")
     assert made.status == 202, made
     site.settle()
-    levels = Levels(site.meterd)
+    levels = Pollsters(site.meterd)
     site.run(levels.look())
     name = made.body["volume"]["id"]
     path = f"/v1/resource/volume/{name}/metric/volume.size/measures?granularity=300"

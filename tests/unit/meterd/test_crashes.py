@@ -16,7 +16,7 @@ from meterd.store import ACCOUNT
 from meterd.store.points import RingPoints
 from store.record import ListQuery
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import MovableEnv
+from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
 
 METRICS = [f"{number}0000000-0000-4000-8000-000000000000" for number in range(6)]
@@ -64,7 +64,7 @@ def at(second: int, value: float = 0.0) -> Incoming:
     return Incoming([second * 10**9], [value], 10**6)
 
 
-async def live(points: RingPoints, env: MovableEnv, done: Callable[..., Any]) -> None:
+async def live(points: RingPoints, env: FakeClockEnv, done: Callable[..., Any]) -> None:
     """A short life with all that a daemon does."""
     for second in range(6):
         await done(points.write, {METRICS[second % 3]: at(second), METRICS[3]: at(second, 1.0)})
@@ -88,7 +88,7 @@ async def all_of(points: Points) -> dict[str, Any]:
 
 async def ends_at(number: int, end: type[BaseException], *, after: bool) -> bool:
     """A life with a bad end of one call, and the next one; False when there are not so many calls."""
-    env, model = MovableEnv(), MemoryPoints()
+    env, model = FakeClockEnv(), MemoryPoints()
     memory = MemoryStore(env.wall_us, POLICIES)
     store = FaultyStore(memory, number, end, after=after)
     doubtful: list[tuple[str, Any]] = []
@@ -167,7 +167,7 @@ class SleepyStore:
 
 def test_who_slept_while_others_wrote_and_removed_the_log_writes_again() -> None:
     async def work() -> None:
-        env = MovableEnv()
+        env = FakeClockEnv()
         memory = MemoryStore(env.wall_us, POLICIES)
         other, reader = RingPoints(env, memory), RingPoints(env, memory)
         await other.write({METRICS[0]: at(1)})
@@ -192,7 +192,7 @@ def test_who_slept_while_others_wrote_and_removed_the_log_writes_again() -> None
 
 def test_who_slept_before_he_named_his_blocks_names_none_that_others_removed() -> None:
     async def work() -> None:
-        env = MovableEnv()
+        env = FakeClockEnv()
         memory = MemoryStore(env.wall_us, POLICIES)
         other = RingPoints(env, memory)
         await other.write({METRICS[0]: at(1)})

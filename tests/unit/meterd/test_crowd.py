@@ -13,13 +13,13 @@ from core.errors import Corrupt, RingstackError, Unavailable, UnknownOutcome
 from meterd.contract import Incoming
 from meterd.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import MovableEnv
+from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
 
 CLIENTS, ROUNDS = 5, 25
 
 
-class OneThread(MovableEnv):
+class OneThread(FakeClockEnv):
     """So that a seed is one history."""
 
     async def offload(self, function: Callable[[], Any], *, idle: bool = False) -> Any:
@@ -80,7 +80,7 @@ async def use(random: Random, processes: list[RingPoints], number: int) -> None:
         assert found == expected
 
 
-async def keep(random: Random, env: MovableEnv, points: RingPoints, over: asyncio.Event) -> None:
+async def keep(random: Random, env: FakeClockEnv, points: RingPoints, over: asyncio.Event) -> None:
     """What the daemon does by itself, much more often."""
     while not over.is_set():
         upkeep = points.upkeep

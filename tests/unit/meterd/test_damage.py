@@ -13,14 +13,14 @@ from meterd.contract import Incoming
 from meterd.store.entry import SUM
 from meterd.store.points import RingPoints
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import MovableEnv
+from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
 
 A, B = "a0000000-0000-4000-8000-000000000000", "b0000000-0000-4000-8000-000000000000"
 TIMES = [1, 5, 7]
 
 
-async def written(env: MovableEnv, *, sealed: bool) -> MemoryStore:
+async def written(env: FakeClockEnv, *, sealed: bool) -> MemoryStore:
     store = MemoryStore(env.wall_us, POLICIES)
     points = RingPoints(env, store)
     await points.write({one: Incoming(TIMES, [1.5, 2.5, 3.5], 100) for one in (A, B)})
@@ -32,7 +32,7 @@ async def written(env: MovableEnv, *, sealed: bool) -> MemoryStore:
 @pytest.mark.parametrize("kind", ["block/", "manifest"])
 def test_what_is_damaged_is_refused_by_name(kind: str) -> None:
     async def work() -> None:
-        env = MovableEnv()
+        env = FakeClockEnv()
         store = await written(env, sealed=True)
         where, entry = next(one for one in store._objects.items() if one[0].name.startswith(kind))
         for at in range(len(entry.body)):
@@ -49,7 +49,7 @@ def test_a_damaged_entry_of_the_log_is_named_and_keeps_nobody_from_the_rest(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     async def work() -> None:
-        env = MovableEnv()
+        env = FakeClockEnv()
         store = await written(env, sealed=False)
         where, entry = next(one for one in store._objects.items() if one[0].name.startswith("log/"))
         store._objects[where] = entry._replace(body=entry.body[:-9] + b"?" + entry.body[-8:])
@@ -66,7 +66,7 @@ def test_an_entry_of_a_newer_release_waits_for_that() -> None:
     """An older daemon would else take it for nothing, and make blocks without it."""
 
     async def work() -> None:
-        env = MovableEnv()
+        env = FakeClockEnv()
         store = await written(env, sealed=False)
         where, entry = next(one for one in store._objects.items() if one[0].name.startswith("log/"))
         body = b"RSMF" + entry.body[4:-8]

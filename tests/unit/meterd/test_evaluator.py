@@ -185,7 +185,7 @@ def test_an_alarm_is_taken_by_one_process(site: MeterSite, metrics: WatchedMetri
         async with site.database.write() as db:
             row = await rows.by_id(db, alarms.TABLE, made["alarm_id"])
             assert row is not None
-            await alarms.set_state(db, site.meterd, row, "ok", alarms.Asker("", ""))
+            await alarms.set_state(db, site.meterd, row, "ok", alarms.Actor("", ""))
 
     metrics.meanwhile = meanwhile
     assert look(site, made)["state_reason"] == "Manually set via API"

@@ -17,7 +17,7 @@ from core.sql.database import Changes, Connection, happened
 from meterd.accounting import billable_resources
 from meterd.alarms import events, notifier
 from meterd.alarms.evaluator import Evaluator
-from meterd.alarms.event import fits
+from meterd.alarms.event import matches
 from meterd.alarms.event_types import KINDS
 from tests.support.alarm_definitions import on_event
 from tests.support.compute_dependencies import IMAGE
@@ -58,7 +58,7 @@ def condition(field: str, value: str, op: str = "eq", kind: str = "") -> dict[st
     ],
 )
 def test_all_conditions_must_hold(kind: str, query: list[Any], *, expected: bool) -> None:
-    assert fits({"event_type": kind, "query": query}, EVENT) is expected
+    assert matches({"event_type": kind, "query": query}, EVENT) is expected
 
 
 def test_a_server_that_changes_its_state_raises_an_alarm(site: MeterSite) -> None:
@@ -432,7 +432,7 @@ def test_a_storm_of_events_is_bounded_and_its_loss_stands_in_the_history(
     async def storm() -> None:
         async with site.database.write() as db:
             for _ in range(notifier.WAITING_MAX + 3):
-                alarms = await rows.rows(db, sa.select(events.TABLE))
+                alarms = await rows.fetch_all(db, sa.select(events.TABLE))
                 await events.occurred(db, site.meterd, alarms, EVENT, site.meterd.now_us())
 
     for count in (1, 2):

@@ -140,7 +140,7 @@ def test_a_project_has_only_so_much(metric: GnocchiSite) -> None:
 
     async def grow() -> None:
         async with metric.database.write() as db:
-            (one,) = await rows.matching(db, tables.resource)
+            (one,) = await rows.filter_by(db, tables.resource)
             more = [one | {"id": str(number)} for number in range(quota.ROWS_MAX)]
             await rows.insert_all(db, tables.resource, more)
 

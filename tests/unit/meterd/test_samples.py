@@ -13,7 +13,7 @@ from urllib.parse import urlencode
 import pytest
 
 from meterd.alarms.alarms import time_text
-from meterd.collection.resource_registry import Measured, Register, Thing
+from meterd.collection.resource_registry import MeteredResource, ResourceRegistry, ResourceSample
 from meterd.collection.settings import SettingsFile
 from meterd.samples.api import Samples
 from tests.support.compute_harness import PROJECTS
@@ -29,11 +29,13 @@ PAGE = Path(__file__).parents[3] / "docs" / "conformance-telemetry.md"
 def own(tmp_path_factory: pytest.TempPathFactory) -> Iterator[MeterSite]:
     """Volumes that have grown, minute by minute."""
     with contextlib.closing(MeterSite(tmp_path_factory.mktemp("samples"))) as site:
-        register = Register(site.meterd, SettingsFile(None))
+        register = ResourceRegistry(site.meterd, SettingsFile(None))
         for name, (who, sizes) in SIZES.items():
-            thing = Thing("volume", name, PROJECTS[who], who, START_US, {"display_name": name * 2})
+            thing = MeteredResource(
+                "volume", name, PROJECTS[who], who, START_US, {"display_name": name * 2}
+            )
             for number, size in enumerate(sizes):
-                one = Measured(thing, START_US + number * MINUTE_US, {"volume.size": size})
+                one = ResourceSample(thing, START_US + number * MINUTE_US, {"volume.size": size})
                 site.run(register.write([one]))
         yield site
 

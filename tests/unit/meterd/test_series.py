@@ -16,7 +16,7 @@ import sqlalchemy as sa
 from core.sql import rows
 from meterd.prometheus import remote_write, series
 from meterd.prometheus.scrape import Measured, Scrape
-from meterd.prometheus.series import Sight
+from meterd.prometheus.series import TenantScope
 from meterd.promql.errors import QueryRefused
 from tests.support.compute_harness import PROJECTS, NearLink
 from tests.support.identity_harness import Reply
@@ -251,7 +251,7 @@ def test_who_asks_about_one_has_no_others_read(site: MeterSite, label: str, firs
 
     sa.event.listen(sa.Engine, "before_cursor_execute", note)
     try:
-        sight = Sight(PROJECTS["admin"], of_all=True)
+        sight = TenantScope(PROJECTS["admin"], of_all=True)
         found = site.run(series.matching(site.database, sight, [(label, "=", server)]))
     finally:
         sa.event.remove(sa.Engine, "before_cursor_execute", note)
@@ -272,9 +272,9 @@ def test_equal_finds_what_a_pattern_finds(site: MeterSite, monkeypatch: pytest.M
         assert site.metric("POST", "/v1/resource/flagged", wanted, who=who).status == 201
     site.run(series.ids_of(site.meterd, PROJECTS["demo"], {"odd": UP | {"instance": "1"}}))
 
-    def found(who: str, *matcher: str) -> list[series.Found]:
+    def found(who: str, *matcher: str) -> list[series.Series]:
         label, operator, value = matcher
-        sight = Sight(PROJECTS[who], of_all=who == "admin")
+        sight = TenantScope(PROJECTS[who], of_all=who == "admin")
         return list(site.run(series.matching(site.database, sight, [(label, operator, value)])))
 
     for label, value in itertools.product(series.ABOUT, ("twin", "True", "1", "")):
@@ -321,7 +321,7 @@ def test_others_have_their_turn_while_series_are_looked_for(site: MeterSite) -> 
             await rows.insert_all(db, series.SERIES, [row(number) for number in range(3000)])
         matchers = [("number", "=~", "1.*")]
         looking = asyncio.create_task(
-            series.matching(site.database, Sight(PROJECTS["other"], of_all=False), matchers)
+            series.matching(site.database, TenantScope(PROJECTS["other"], of_all=False), matchers)
         )
         turns = 0
         while not looking.done():

@@ -16,8 +16,8 @@ from core.http.message import Request, Response
 from core.telemetry.traffic import BUCKETS_MAX, Report
 from dashboard.pages.telemetry.measurements import bucket_expression, volume_expression
 from meterd.alarms.evaluator import Evaluator
-from meterd.collection.pollsters import IS_BUCKET, Levels
-from meterd.collection.resource_registry import Register
+from meterd.collection.pollsters import IS_BUCKET, Pollsters
+from meterd.collection.resource_registry import ResourceRegistry
 from meterd.collection.settings import SettingsFile
 from meterd.service import Account
 from proxy.traffic import PLACE, Traffic
@@ -89,13 +89,13 @@ def test_buckets_are_measured_until_they_are_gone(own: MeterSite) -> None:
         raise Unavailable("NoAnswer", project_id)
 
     own.run(own.objects.put_bytes(ObjectName(ACCOUNT, "a", "x"), b"12345", Draft("", {}, etag="e")))
-    own.run(Levels(own.meterd).look())
+    own.run(Pollsters(own.meterd).look())
     sizes = [total(own, name, "storage.containers.objects.size") for name in "ab"]
     assert (sizes, total(own, "", "storage.objects.size")) == ([5, 0], 5)
     assert resources(own, "other") == {}
     own.run(own.objects.delete_container(ACCOUNT, "b"))
     for service, ended in ((replace(own.meterd, account_of=away), []), (own.meterd, ["b"])):
-        own.run(Levels(service).look())
+        own.run(Pollsters(service).look())
         assert [name for name, one in resources(own).items() if one["ended_at"]] == ended
 
 
@@ -157,13 +157,13 @@ def test_no_names_make_a_report_that_cannot_be_sent(own: MeterSite) -> None:
 
 def test_of_buckets_that_are_gone_the_last_are_kept(own: MeterSite) -> None:
     """Whatever else has ended stays."""
-    levels = Levels(own.meterd)
+    levels = Pollsters(own.meterd)
     for name in "ab":
         own.run(levels.look())
         own.run(own.objects.delete_container(ACCOUNT, name))
         own.env.advance(600)
     own.run(levels.look())
-    register = Register(own.meterd, SettingsFile(None))
+    register = ResourceRegistry(own.meterd, SettingsFile(None))
     assert [own.run(register.forget_beyond(IS_BUCKET, 1)) for _ in range(2)] == [1, 0]
     assert sorted(resources(own)) == ["", "b"]
 
@@ -184,7 +184,7 @@ def drawn(site: MeterSite, query: str) -> dict[str, float]:
 
 def test_the_console_finds_the_size_of_a_bucket(own: MeterSite) -> None:
     own.run(own.objects.put_bytes(ObjectName(ACCOUNT, "a", "x"), b"123", Draft("", {}, etag="e")))
-    own.run(Levels(own.meterd).look())
+    own.run(Pollsters(own.meterd).look())
     found = drawn(own, bucket_expression(f'resource="{DEMO}_a"', 60))
     assert found == {"storage.containers.objects": 1, "storage.containers.objects.size": 3}
 
@@ -199,7 +199,7 @@ def test_the_console_finds_a_volume_among_the_disks_of_its_server(own: MeterSite
     own.settle()
     for _ in range(2):
         own.measure(own.show(server)["OS-EXT-SRV-ATTR:host"])
-    own.run(Levels(own.meterd).look())
+    own.run(Pollsters(own.meterd).look())
     volume = own.call("GET", f"/volumes/{name}", prefix=prefix).body["volume"]
     speeds = {"disk.device.read.bytes", "disk.device.write.bytes"}
     assert drawn(own, volume_expression(volume, 60)).keys() == {"volume.size", *speeds}
@@ -211,7 +211,7 @@ def test_the_console_finds_a_volume_among_the_disks_of_its_server(own: MeterSite
 def test_a_size_is_there_until_the_next_look_and_not_for_ever(own: MeterSite, minutes: int) -> None:
     """That look comes some seconds after its instant. Who names a `lookback_delta` gets that."""
     own.choose(f"levels: {{interval: {minutes} minutes}}")
-    own.run(Levels(own.meterd).look())
+    own.run(Pollsters(own.meterd).look())
     size = "ceilometer_storage_objects_size"
     (one,) = ask(own, "query", query=f"timestamp({size})")["result"]
     next_s = float(one["value"][1]) + 60 * minutes

@@ -19,7 +19,7 @@ from meterd.store.merging import merge_from, parts_of
 from meterd.store.points import RingPoints
 from store.record import ListQuery
 from tests.model.memory_store import MemoryStore
-from tests.support.identity_harness import MovableEnv
+from tests.support.identity_harness import FakeClockEnv
 from tests.support.local_cluster import POLICIES
 
 A, B = "a0000000-0000-4000-8000-000000000000", "b0000000-0000-4000-8000-000000000000"
@@ -31,7 +31,7 @@ class Site:
     """A store, and processes on it."""
 
     def __init__(self) -> None:
-        self.env = MovableEnv()
+        self.env = FakeClockEnv()
         self.store = MemoryStore(self.env.wall_us, POLICIES)
         self.points = self.open()
 

@@ -12,26 +12,26 @@ import pytest
 from core.sql import change_log
 from core.sql.database import Database
 from networkd.hostsync import hosts
-from networkd.hostsync.hosts import Look
+from networkd.hostsync.hosts import HostSnapshot
 from networkd.service import Service
-from tests.support.network_harness import NetworkSite
+from tests.support.network_harness import NetworkHarness
 from tests.support.postgres import PostgresServer
 
 HOSTS = ("node1", "node2", "node3")
 
 
-def look(site: NetworkSite, host: str) -> Look:
+def look(site: NetworkHarness, host: str) -> HostSnapshot:
     """What a host should have now."""
 
-    async def found() -> Look:
+    async def found() -> HostSnapshot:
         async with site.database.read() as db:
             return await hosts.look(db, site.service, host)
 
-    made: Look = site.run(found())
+    made: HostSnapshot = site.run(found())
     return made
 
 
-def concerned(site: NetworkSite, before: Look) -> bool:
+def concerned(site: NetworkHarness, before: HostSnapshot) -> bool:
     """Whether a host that has seen this looks again."""
     return bool(site.run(site.service.changes.concerns(before.number, before.things)))
 
@@ -39,7 +39,7 @@ def concerned(site: NetworkSite, before: Look) -> bool:
 class Tenant:
     """Does whatever comes to mind; much of it is refused."""
 
-    def __init__(self, site: NetworkSite, seed: int) -> None:
+    def __init__(self, site: NetworkHarness, seed: int) -> None:
         self._site = site
         self._random = random.Random(seed)
         self._made: dict[str, list[str]] = {}
@@ -207,7 +207,7 @@ class Tenant:
             self._site.admin("DELETE", f"/agents/{agent}/l3-routers/{router}")
 
 
-def act_and_look(site: NetworkSite, seed: int, count: int) -> None:
+def act_and_look(site: NetworkHarness, seed: int, count: int) -> None:
     """A host that should have something else after a request is one that is told to look."""
     for host in HOSTS:
         site.host(host)
@@ -227,19 +227,19 @@ def act_and_look(site: NetworkSite, seed: int, count: int) -> None:
     assert news > count / 5
 
 
-def test_no_host_misses_a_change(site: NetworkSite) -> None:
+def test_no_host_misses_a_change(site: NetworkHarness) -> None:
     """Whatever a tenant does."""
     act_and_look(site, 1, 60)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(2, 10))
-def test_no_host_misses_a_change_for_long(site: NetworkSite, seed: int) -> None:
+def test_no_host_misses_a_change_for_long(site: NetworkHarness, seed: int) -> None:
     """The same, more of it."""
     act_and_look(site, seed, 400)
 
 
-def test_a_port_that_becomes_a_routers_leaves_its_groups_everywhere(site: NetworkSite) -> None:
+def test_a_port_that_becomes_a_routers_leaves_its_groups_everywhere(site: NetworkHarness) -> None:
     """A host that has nothing else of its network has let its address in."""
     for host in HOSTS:
         site.host(host)
@@ -253,7 +253,7 @@ def test_a_port_that_becomes_a_routers_leaves_its_groups_everywhere(site: Networ
     assert concerned(site, before)
 
 
-def test_only_hosts_that_know_a_thing_hear_of_it(site: NetworkSite) -> None:
+def test_only_hosts_that_know_a_thing_hear_of_it(site: NetworkHarness) -> None:
     """A name concerns nobody, a port the hosts of its network and those that let its group in, a router its own and its networks'."""
     for host in HOSTS:
         site.host(host)
@@ -301,7 +301,7 @@ def test_only_hosts_that_know_a_thing_hear_of_it(site: NetworkSite) -> None:
 
 
 def test_who_was_away_for_long_looks_again(
-    site: NetworkSite, monkeypatch: pytest.MonkeyPatch
+    site: NetworkHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Changes are not kept for ever."""
     monkeypatch.setattr(change_log, "KEPT", 3)
@@ -318,7 +318,7 @@ def test_who_was_away_for_long_looks_again(
 
 def test_every_process_of_a_cloud_hears(postgres: PostgresServer, tmp_path: Path) -> None:
     """A host that waits at one hears of what another has written."""
-    site = NetworkSite(tmp_path, postgres.new_database())
+    site = NetworkHarness(tmp_path, postgres.new_database())
     other = Service(site.env, Database(site.database.url), site.service.policy)
     site.host("node1")
     seen = look(site, "node1")

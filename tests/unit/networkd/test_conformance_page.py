@@ -7,14 +7,14 @@ from pathlib import Path
 
 from core.api.route import OWN, PUBLIC
 from networkd.api.extensions import EXTENSIONS
-from tests.support.network_harness import NetworkSite
+from tests.support.network_harness import NetworkHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-network.md"
 ROW = re.compile(r"^\| `(?P<operation>[A-Z]+ /[^`]*)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)
 GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 
 
-def served(site: NetworkSite) -> list[tuple[str, str]]:
+def served(site: NetworkHarness) -> list[tuple[str, str]]:
     """Every operation with what guards it."""
     return sorted(
         (f"{route.method} {route.path}", GUARDS.get(route.rule, f"`{route.rule}`"))
@@ -22,7 +22,7 @@ def served(site: NetworkSite) -> list[tuple[str, str]]:
     )
 
 
-def test_the_page_lists_every_operation_and_no_other(strict: NetworkSite) -> None:
+def test_the_page_lists_every_operation_and_no_other(strict: NetworkHarness) -> None:
     """Compared with the routing table itself."""
     page = PAGE.read_text()
     listed = [(row["operation"], row["rule"]) for row in ROW.finditer(page)]
@@ -31,7 +31,7 @@ def test_the_page_lists_every_operation_and_no_other(strict: NetworkSite) -> Non
     assert f"{len(expected)} operations" in page
 
 
-def test_the_page_lists_every_extension(strict: NetworkSite) -> None:
+def test_the_page_lists_every_extension(strict: NetworkHarness) -> None:
     """By alias, in order."""
     page = PAGE.read_text()
     listed = page.partition("## Extensions")[2].partition("## ")[0]

@@ -13,29 +13,29 @@ from core.sql import rows
 from core.sql.rows import Row
 from networkd.agent.state_file import Memory
 from networkd.contract import HostState
-from networkd.plan.host_config import Ground
+from networkd.plan.host_config import HostConfig
 from networkd.plan.state import plan
 from networkd.tables import host as tables
 from networkd.tables import metadata
-from tests.support.network_harness import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkHarness
 from tests.support.network_ports import do
 
-GROUND = Ground("rs-00000000", tunnel_address="192.0.2.1")
+GROUND = HostConfig("rs-00000000", tunnel_address="192.0.2.1")
 
 
-def copied(site: NetworkSite) -> dict[str, list[Row]]:
+def copied(site: NetworkHarness) -> dict[str, list[Row]]:
     """All rows, as a backup of the database holds them."""
 
     async def read() -> dict[str, list[Row]]:
         async with site.database.read() as db:
             every = metadata.sorted_tables
-            return {table.name: await rows.rows(db, sa.select(table)) for table in every}
+            return {table.name: await rows.fetch_all(db, sa.select(table)) for table in every}
 
     found: dict[str, list[Row]] = site.run(read())
     return found
 
 
-def put_back(site: NetworkSite, copy: dict[str, list[Row]]) -> None:
+def put_back(site: NetworkHarness, copy: dict[str, list[Row]]) -> None:
     async def write() -> None:
         async with site.database.write() as db:
             for table in reversed(metadata.sorted_tables):
@@ -46,7 +46,7 @@ def put_back(site: NetworkSite, copy: dict[str, list[Row]]) -> None:
     site.run(write())
 
 
-def guest(site: NetworkSite, network: Item, host: str = "node1") -> str:
+def guest(site: NetworkHarness, network: Item, host: str = "node1") -> str:
     """A port that a guest of a host has."""
     bound = {"binding:host_id": host, "device_owner": "compute:nova", "device_id": "server"}
     return str(site.make("port", who="admin", network_id=network["id"], **bound)["id"])
@@ -55,7 +55,7 @@ def guest(site: NetworkSite, network: Item, host: str = "node1") -> str:
 class Agent:
     """What the agent of a host makes of what it is told; each look is a new process."""
 
-    def __init__(self, site: NetworkSite, directory: Path, host: str = "node1") -> None:
+    def __init__(self, site: NetworkHarness, directory: Path, host: str = "node1") -> None:
         self._site = site
         self._path = directory / f"{host}.json"
         self._host = host
@@ -76,7 +76,7 @@ class Agent:
 
 
 def test_an_older_database_takes_no_guest_off_its_network(
-    site: NetworkSite, tmp_path: Path
+    site: NetworkHarness, tmp_path: Path
 ) -> None:
     """Ports, networks and routers made since the copy stay, with their rules and DHCP; what the copy knows still obeys."""
     agent = Agent(site, tmp_path)
@@ -102,7 +102,7 @@ def test_an_older_database_takes_no_guest_off_its_network(
     assert agent.has(*every) == every - {old}
 
 
-def test_what_a_kept_guest_uses_is_nobody_else_s(site: NetworkSite, tmp_path: Path) -> None:
+def test_what_a_kept_guest_uses_is_nobody_else_s(site: NetworkHarness, tmp_path: Path) -> None:
     """Its address, its network's number, and the way to it; until an operator has it removed."""
     agent = Agent(site, tmp_path)
     site.host("node1")
@@ -129,7 +129,7 @@ def test_what_a_kept_guest_uses_is_nobody_else_s(site: NetworkSite, tmp_path: Pa
     assert site.call("POST", "/ports", {"port": wanted}).status == 201
 
 
-def told(site: NetworkSite, host: str) -> set[str]:
+def told(site: NetworkHarness, host: str) -> set[str]:
     return {row["thing_id"] for row in copied(site)[tables.told.name] if row["host"] == host}
 
 
@@ -138,7 +138,7 @@ def ids(found: Iterable[str] | None) -> list[str]:
     return list(found)
 
 
-def test_what_is_to_go_is_named_until_it_has_gone(site: NetworkSite, tmp_path: Path) -> None:
+def test_what_is_to_go_is_named_until_it_has_gone(site: NetworkHarness, tmp_path: Path) -> None:
     """Deleted, or elsewhere by now; a host that was away finds the order when it is back."""
     agent, other = Agent(site, tmp_path), Agent(site, tmp_path, "node2")
     site.host("node1")
@@ -157,7 +157,7 @@ def test_what_is_to_go_is_named_until_it_has_gone(site: NetworkSite, tmp_path: P
 
 
 def test_a_report_in_the_moment_of_telling_forgets_nothing(
-    site: NetworkSite, tmp_path: Path
+    site: NetworkHarness, tmp_path: Path
 ) -> None:
     """A host that has done the version before does not lack what it is only about to hear of."""
     site.host("node1")
@@ -178,7 +178,7 @@ def test_a_report_in_the_moment_of_telling_forgets_nothing(
     assert site.run(telling()) is None
 
 
-def test_what_is_elsewhere_by_an_older_database_goes(site: NetworkSite, tmp_path: Path) -> None:
+def test_what_is_elsewhere_by_an_older_database_goes(site: NetworkHarness, tmp_path: Path) -> None:
     """A port that had moved is where the copy says, and nowhere else: nobody has its address twice."""
     agent, other = Agent(site, tmp_path), Agent(site, tmp_path, "node2")
     site.host("node1")

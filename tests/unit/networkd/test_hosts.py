@@ -8,10 +8,10 @@ from typing import Any
 import msgspec
 
 from networkd.contract import HostState
-from tests.support.network_harness import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkHarness
 
 
-def bind(site: NetworkSite, port: Item, host: str) -> Item:
+def bind(site: NetworkHarness, port: Item, host: str) -> Item:
     """Put a guest's port on a host."""
     given = {"binding:host_id": host, "device_owner": "compute:nova", "device_id": "server"}
     reply = site.update("port", port["id"], who="admin", **given)
@@ -20,7 +20,7 @@ def bind(site: NetworkSite, port: Item, host: str) -> Item:
     return found
 
 
-def test_a_bound_port_is_told_and_becomes_active(either: NetworkSite) -> None:
+def test_a_bound_port_is_told_and_becomes_active(either: NetworkHarness) -> None:
     """With a DHCP port of its host, which goes with the last guest."""
     either.host("node1")
     net, _ = either.network()
@@ -44,7 +44,7 @@ def test_a_bound_port_is_told_and_becomes_active(either: NetworkSite) -> None:
     assert either.list("port", who="admin") == []
 
 
-def test_what_a_host_cannot_make_as_it_should_be_is_not_active(site: NetworkSite) -> None:
+def test_what_a_host_cannot_make_as_it_should_be_is_not_active(site: NetworkHarness) -> None:
     """Whoever asks hears so: of a port that is wired all the same, networks, subnets, routers, floating addresses and forwarded ports."""
     site.host("node1")
     public = site.outside()
@@ -73,7 +73,7 @@ def test_what_a_host_cannot_make_as_it_should_be_is_not_active(site: NetworkSite
         assert site.show(kind, item["id"], who="demo")["status"] == "ERROR", kind
 
 
-def test_networks_are_as_narrow_as_the_way_between_hosts(site: NetworkSite) -> None:
+def test_networks_are_as_narrow_as_the_way_between_hosts(site: NetworkHarness) -> None:
     """Of all hosts the narrowest counts, at once and for networks that are there; more may be asked for where all carry it."""
     site.host("node1")
     wide = site.make("network")
@@ -91,7 +91,7 @@ def test_networks_are_as_narrow_as_the_way_between_hosts(site: NetworkSite) -> N
     assert site.make("network", mtu=8950)["mtu"] == 8950
 
 
-def test_a_port_that_its_host_cannot_make_says_so_and_why(either: NetworkSite) -> None:
+def test_a_port_that_its_host_cannot_make_says_so_and_why(either: NetworkHarness) -> None:
     """`binding_failed`, as Neutron calls it, also when it is its network that cannot be made; until the host has made it."""
     either.host("node1")
     net, _ = either.network()
@@ -108,7 +108,7 @@ def test_a_port_that_its_host_cannot_make_says_so_and_why(either: NetworkSite) -
     assert either.show("port", port["id"])["binding:vif_type"] == "tap"
 
 
-def test_an_agent_that_only_says_hello_takes_nothing_down(site: NetworkSite) -> None:
+def test_an_agent_that_only_says_hello_takes_nothing_down(site: NetworkHarness) -> None:
     """It has just been started, and its taps are still there."""
     site.host("node1")
     net, _ = site.network()
@@ -118,7 +118,7 @@ def test_an_agent_that_only_says_hello_takes_nothing_down(site: NetworkSite) -> 
     assert site.show("port", port["id"])["status"] == "ACTIVE"
 
 
-def test_the_version_tells_whether_anything_changed(site: NetworkSite) -> None:
+def test_the_version_tells_whether_anything_changed(site: NetworkHarness) -> None:
     """Names and descriptions are not a host's business."""
     site.host("node1")
     net, subnet = site.network()
@@ -131,7 +131,7 @@ def test_the_version_tells_whether_anything_changed(site: NetworkSite) -> None:
     assert site.state("node1").version != before
 
 
-def test_a_poll_answers_when_the_state_changes(site: NetworkSite) -> None:
+def test_a_poll_answers_when_the_state_changes(site: NetworkHarness) -> None:
     """And not before, unless its time is over."""
     site.host("node1")
     net, _ = site.network()
@@ -157,7 +157,7 @@ def test_a_poll_answers_when_the_state_changes(site: NetworkSite) -> None:
     assert quick.status == 200
 
 
-def test_hosts_are_for_services_alone(site: NetworkSite) -> None:
+def test_hosts_are_for_services_alone(site: NetworkHarness) -> None:
     """An administrator's own token is none of a service."""
     for who in ("demo", "admin"):
         assert site.call("GET", "//host/node1", who=who).status == 403
@@ -169,7 +169,7 @@ def test_hosts_are_for_services_alone(site: NetworkSite) -> None:
     assert site.call("GET", "//host/n?wait_s=x", who="cloud:service").status == 400
 
 
-def test_a_router_lives_on_a_host_that_lives(site: NetworkSite) -> None:
+def test_a_router_lives_on_a_host_that_lives(site: NetworkHarness) -> None:
     """It waits for one, is up when the host says so, and is moved when the host falls silent."""
     outside = site.outside()
     _, subnet = site.network()
@@ -201,7 +201,7 @@ def test_a_router_lives_on_a_host_that_lives(site: NetworkSite) -> None:
     assert site.state("node-two").routers == ()
 
 
-def test_a_report_speaks_of_what_its_version_held(site: NetworkSite) -> None:
+def test_a_report_speaks_of_what_its_version_held(site: NetworkHarness) -> None:
     """A leg that came later is not up by it."""
     site.host("node1")
     _, first = site.network("10.0.0.0/24")
@@ -220,7 +220,7 @@ def test_a_report_speaks_of_what_its_version_held(site: NetworkSite) -> None:
     assert up() == {"10.0.0.1": "ACTIVE", "10.1.0.1": "ACTIVE"}
 
 
-def test_nobody_is_dead_because_the_service_was_away(site: NetworkSite) -> None:
+def test_nobody_is_dead_because_the_service_was_away(site: NetworkHarness) -> None:
     """All hosts were silent then: routers stay where they are until one is not heard while another is."""
     site.host("node1")
     _, subnet = site.network()
@@ -233,7 +233,7 @@ def test_nobody_is_dead_because_the_service_was_away(site: NetworkSite) -> None:
         assert [one.id for one in site.state(host).routers] == [router["id"]]
 
 
-def test_hosts_of_one_network_know_each_others_tunnels(site: NetworkSite) -> None:
+def test_hosts_of_one_network_know_each_others_tunnels(site: NetworkHarness) -> None:
     """And all of its ports."""
     site.report("node1", version="", tunnel_address="192.0.2.1")
     site.report("node2", version="", tunnel_address="192.0.2.2")
@@ -246,7 +246,7 @@ def test_hosts_of_one_network_know_each_others_tunnels(site: NetworkSite) -> Non
     assert len({one.host for one in state.networks[0].ports}) == 2
 
 
-def test_translations_are_told_with_their_router(site: NetworkSite) -> None:
+def test_translations_are_told_with_their_router(site: NetworkHarness) -> None:
     """Floating addresses, forwarded ports and extra routes."""
     site.host("node1")
     outside = site.outside()
@@ -276,7 +276,7 @@ def test_translations_are_told_with_their_router(site: NetworkSite) -> None:
     assert site.show("floatingip", fip["id"])["status"] == "ACTIVE"
 
 
-def test_rules_are_told_with_the_addresses_they_mean(site: NetworkSite) -> None:
+def test_rules_are_told_with_the_addresses_they_mean(site: NetworkHarness) -> None:
     """Prefixes, groups of addresses by version, members of groups with their pairs; empty is nobody."""
     site.host("node1")
     net, _ = site.network()
@@ -305,7 +305,7 @@ def test_rules_are_told_with_the_addresses_they_mean(site: NetworkSite) -> None:
     assert state.members[rules["IPv4", "tcp"].remote_group] == ("10.0.0.2", "10.0.0.64/26")
 
 
-def test_agents_are_shown_closed_and_forgotten(site: NetworkSite) -> None:
+def test_agents_are_shown_closed_and_forgotten(site: NetworkHarness) -> None:
     """To administrators alone; a closed one gets no routers."""
     site.host("node1")
     assert site.call("GET", "/agents").body["agents"] == []
@@ -336,7 +336,7 @@ def test_agents_are_shown_closed_and_forgotten(site: NetworkSite) -> None:
     assert site.call("GET", "/agents", who="admin").body["agents"] == []
 
 
-def test_an_operator_lets_a_host_serve_a_network(site: NetworkSite) -> None:
+def test_an_operator_lets_a_host_serve_a_network(site: NetworkHarness) -> None:
     """Without guests; with guests it cannot be taken back."""
     site.host("node1")
     net, _ = site.network()
@@ -352,7 +352,7 @@ def test_an_operator_lets_a_host_serve_a_network(site: NetworkSite) -> None:
     assert site.state("node1").networks == ()
 
 
-def test_dhcp_follows_the_subnets(site: NetworkSite) -> None:
+def test_dhcp_follows_the_subnets(site: NetworkHarness) -> None:
     """Each with DHCP has an address of the server's; without any there is no server."""
     site.host("node1")
     net, subnet = site.network()
@@ -368,7 +368,7 @@ def test_dhcp_follows_the_subnets(site: NetworkSite) -> None:
 
 
 def test_a_port_that_names_a_strangers_router_brings_its_network_nowhere(
-    site: NetworkSite,
+    site: NetworkHarness,
 ) -> None:
     """Anybody may write any id as the device of his port; the router's host has nothing to do with it."""
     site.host("node1")

@@ -13,11 +13,11 @@ import sqlalchemy as sa
 
 from core.sql import rows
 from networkd.db import ports
-from networkd.db.ports import Wish
+from networkd.db.ports import PortRequest
 from networkd.ipam.addresses import Choice, Space
 from networkd.ipam.allocation import free_in
 from networkd.port_api import Binding
-from tests.support.network_harness import PROJECTS, Item, NetworkSite
+from tests.support.network_harness import PROJECTS, Item, NetworkHarness
 from tests.support.network_ports import Act, do
 
 HOSTS, PORTS = 100, 10_000
@@ -25,13 +25,15 @@ BASE = ipaddress.IPv4Address("10.9.0.2")
 SEARCH = 32  # statements that find the first free address, twice: a port's and the DHCP server's
 
 
-def fill(site: NetworkSite, subnet: Item, hosts: int, count: int) -> None:
+def fill(site: NetworkHarness, subnet: Item, hosts: int, count: int) -> None:
     """Guests' ports on hosts, each with its DHCP port, as their rows: by the API it takes minutes."""
     made, addresses = [], []
     for at in range(count + hosts):
         guest = at < count
         owner = "compute:nova" if guest else ports.DHCP
-        wish = Wish(subnet["network_id"], owner, f"d{at}", PROJECTS["demo"], host=f"h{at % hosts}")
+        wish = PortRequest(
+            subnet["network_id"], owner, f"d{at}", PROJECTS["demo"], host=f"h{at % hosts}"
+        )
         row = ports.blank(site.service, wish)
         made.append(
             {**row, "mac_address": f"fa:16:3f:{at >> 16:02x}:{at >> 8 & 255:02x}:{at & 255:02x}"}
@@ -47,7 +49,7 @@ def fill(site: NetworkSite, subnet: Item, hosts: int, count: int) -> None:
     site.run(insert())
 
 
-def test_a_port_of_a_large_network_changes_quickly(site: NetworkSite) -> None:
+def test_a_port_of_a_large_network_changes_quickly(site: NetworkHarness) -> None:
     """Made, renamed, moved and removed among 100 hosts and 10,000 ports as among three."""
     project_id = PROJECTS["demo"]
     site.admin("PUT", f"/quotas/{project_id}", {"quota": {"port": -1}})
@@ -98,7 +100,7 @@ def test_a_port_of_a_large_network_changes_quickly(site: NetworkSite) -> None:
 
 
 @pytest.mark.parametrize("cidr", ["10.9.0.0/22", "fd00:9::/64"])
-def test_the_lowest_free_addresses_are_found(either: NetworkSite, cidr: str) -> None:
+def test_the_lowest_free_addresses_are_found(either: NetworkHarness, cidr: str) -> None:
     """In pools with holes and without, as if all that is taken had been read."""
     chance = random.Random(cidr)
     _, subnet = either.network(cidr)

@@ -6,15 +6,15 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from tests.support.network_harness import NetworkSite
+from tests.support.network_harness import NetworkHarness
 
 
-def names(site: NetworkSite, query: str) -> list[str]:
+def names(site: NetworkHarness, query: str) -> list[str]:
     """Names of the networks that a query finds."""
     return [one["name"] for one in site.list("network", query)]
 
 
-def test_pages_lead_to_each_other(site: NetworkSite) -> None:
+def test_pages_lead_to_each_other(site: NetworkHarness) -> None:
     """Forwards and backwards, whatever the order."""
     for name in "edcba":
         site.make("network", name=name)
@@ -35,7 +35,7 @@ def test_pages_lead_to_each_other(site: NetworkSite) -> None:
 
 
 def test_filters_are_alternatives_within_and_conditions_between_attributes(
-    site: NetworkSite,
+    site: NetworkHarness,
 ) -> None:
     """Flags read like flags; what is empty is found by an empty value."""
     site.make("network", name="a", admin_state_up=False)
@@ -62,18 +62,18 @@ def test_filters_are_alternatives_within_and_conditions_between_attributes(
         "page_reverse=perhaps",
     ],
 )
-def test_queries_that_make_no_sense_are_400(strict: NetworkSite, query: str) -> None:
+def test_queries_that_make_no_sense_are_400(strict: NetworkHarness, query: str) -> None:
     """Unknown filters too, so that a slip does not list everything."""
     strict.make("network", name="a")
     assert strict.call("GET", f"/networks?{query}").status == 400
 
 
-def test_a_marker_must_be_there(site: NetworkSite) -> None:
+def test_a_marker_must_be_there(site: NetworkHarness) -> None:
     """404."""
     assert site.call("GET", "/networks?limit=1&marker=x").status == 404
 
 
-def test_only_fields_asked_for_are_shown(site: NetworkSite) -> None:
+def test_only_fields_asked_for_are_shown(site: NetworkHarness) -> None:
     """In lists and alone."""
     made = site.make("network", name="a")
     assert site.list("network", "fields=id&fields=name") == [{"id": made["id"], "name": "a"}]
@@ -81,7 +81,7 @@ def test_only_fields_asked_for_are_shown(site: NetworkSite) -> None:
     assert one == {"network": {"name": "a"}}
 
 
-def test_tags_are_filtered_four_ways(site: NetworkSite) -> None:
+def test_tags_are_filtered_four_ways(site: NetworkHarness) -> None:
     """All, any, not all, not any."""
     site.make("network", name="none")
     site.make("network", name="red", tags=["red"])
@@ -96,7 +96,7 @@ def test_tags_are_filtered_four_ways(site: NetworkSite) -> None:
 @pytest.mark.parametrize(
     "kind", ["networks", "security-groups", "security_groups", "ports", "routers", "subnets"]
 )
-def test_everything_is_tagged(strict: NetworkSite, kind: str) -> None:
+def test_everything_is_tagged(strict: NetworkHarness, kind: str) -> None:
     """One by one, and all at once; others cannot."""
     net, subnet = strict.network()
     port = strict.make("port", network_id=net["id"])
@@ -121,7 +121,7 @@ def test_everything_is_tagged(strict: NetworkSite, kind: str) -> None:
     strict.call("DELETE", f"/routers/{router['id']}")
 
 
-def test_ports_are_found_by_address(site: NetworkSite) -> None:
+def test_ports_are_found_by_address(site: NetworkHarness) -> None:
     """Whole, by a part, by subnet, by group."""
     net, subnet = site.network()
     for text in ("10.0.0.11", "10.0.0.12", "10.0.0.20"):
@@ -139,7 +139,7 @@ def test_ports_are_found_by_address(site: NetworkSite) -> None:
     assert site.call("GET", "/ports?fixed_ips=colour=red").status == 400
 
 
-def test_many_ports_are_made_and_listed_together(site: NetworkSite) -> None:
+def test_many_ports_are_made_and_listed_together(site: NetworkHarness) -> None:
     """No more than five hundred at once, and not none."""
     net, _ = site.network("10.0.0.0/20")
     site.admin("PUT", f"/quotas/{'d' * 32}", {"quota": {"port": -1}})
@@ -151,7 +151,7 @@ def test_many_ports_are_made_and_listed_together(site: NetworkSite) -> None:
     assert site.call("POST", "/ports", {"ports": [{}] * 501}).status == 400
 
 
-def test_what_has_no_id_comes_on_one_page(site: NetworkSite) -> None:
+def test_what_has_no_id_comes_on_one_page(site: NetworkHarness) -> None:
     """A marker could not name the next of them."""
     site.network()
     for path, plural, count in (

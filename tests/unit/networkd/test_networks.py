@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import pytest
 
-from tests.support.network_harness import NetworkSite
+from tests.support.network_harness import NetworkHarness
 
 TYPE, PHYSICAL = "provider:network_type", "provider:physical_network"
 NUMBER = "provider:segmentation_id"
 
 
-def test_a_network_has_the_documented_defaults(site: NetworkSite) -> None:
+def test_a_network_has_the_documented_defaults(site: NetworkHarness) -> None:
     """And hides from its project what it is made of."""
     made = site.make("network", name="net")
     assert made["mtu"] == 1450
@@ -27,7 +27,7 @@ def test_a_network_has_the_documented_defaults(site: NetworkSite) -> None:
     [{"shared": True}, {"router:external": True}, {TYPE: "local"}, {NUMBER: 5}],
 )
 def test_what_concerns_others_is_for_administrators(
-    strict: NetworkSite, attributes: dict[str, object]
+    strict: NetworkHarness, attributes: dict[str, object]
 ) -> None:
     """403 in Neutron's form for everybody else."""
     reply = strict.call("POST", "/networks", {"network": attributes})
@@ -35,7 +35,7 @@ def test_what_concerns_others_is_for_administrators(
     assert reply.body["NeutronError"]["type"] == "PolicyNotAuthorized"
 
 
-def test_numbers_of_tunnels_are_used_once_and_again_when_free(site: NetworkSite) -> None:
+def test_numbers_of_tunnels_are_used_once_and_again_when_free(site: NetworkHarness) -> None:
     """The lowest free one; a number that somebody has is refused."""
     first, second = site.make("network"), site.make("network")
     reply = site.admin("POST", "/networks", {"network": {TYPE: "vxlan", NUMBER: 1002}})
@@ -68,14 +68,14 @@ def test_numbers_of_tunnels_are_used_once_and_again_when_free(site: NetworkSite)
         {"availability_zone_hints": ["mars"]},
     ],
 )
-def test_what_makes_no_sense_is_400(strict: NetworkSite, attributes: dict[str, object]) -> None:
+def test_what_makes_no_sense_is_400(strict: NetworkHarness, attributes: dict[str, object]) -> None:
     """Even from an administrator."""
     reply = strict.admin("POST", "/networks", {"network": attributes})
     assert reply.status == 400, reply
     assert reply.body["NeutronError"]["message"]
 
 
-def test_a_physical_network_carries_one_flat_network(site: NetworkSite) -> None:
+def test_a_physical_network_carries_one_flat_network(site: NetworkHarness) -> None:
     """409 for the second."""
     site.outside()
     flat = {TYPE: "flat", PHYSICAL: "public"}
@@ -83,7 +83,7 @@ def test_a_physical_network_carries_one_flat_network(site: NetworkSite) -> None:
     assert reply.body["NeutronError"]["type"] == "FlatNetworkInUse"
 
 
-def test_others_see_shared_and_external_networks_alone(site: NetworkSite) -> None:
+def test_others_see_shared_and_external_networks_alone(site: NetworkHarness) -> None:
     """And cannot change them: 403 for what they see, 404 for the rest."""
     own = site.make("network")
     shared = site.make("network", who="admin", shared=True)
@@ -96,7 +96,7 @@ def test_others_see_shared_and_external_networks_alone(site: NetworkSite) -> Non
     assert site.call("GET", f"/networks/{own['id']}", who="other").status == 404
 
 
-def test_readers_read(site: NetworkSite) -> None:
+def test_readers_read(site: NetworkHarness) -> None:
     """And do nothing else."""
     made = site.make("network")
     assert site.call("GET", f"/networks/{made['id']}", who="demo:reader").status == 200
@@ -104,7 +104,7 @@ def test_readers_read(site: NetworkSite) -> None:
     assert site.call("DELETE", f"/networks/{made['id']}", who="demo:reader").status == 403
 
 
-def test_several_are_made_together_or_not_at_all(site: NetworkSite) -> None:
+def test_several_are_made_together_or_not_at_all(site: NetworkHarness) -> None:
     """One bad one spoils them all."""
     reply = site.call("POST", "/networks", {"networks": [{"name": "a"}, {"name": "b"}]})
     assert [one["name"] for one in reply.body["networks"]] == ["a", "b"]
@@ -113,7 +113,7 @@ def test_several_are_made_together_or_not_at_all(site: NetworkSite) -> None:
     assert len(site.list("network")) == 2
 
 
-def test_a_network_in_use_stays(site: NetworkSite) -> None:
+def test_a_network_in_use_stays(site: NetworkHarness) -> None:
     """Ports of somebody keep it; its own DHCP ports do not."""
     host = site.host()
     net, _ = site.network()
@@ -126,7 +126,7 @@ def test_a_network_in_use_stays(site: NetworkSite) -> None:
     assert site.list("subnet") == []
 
 
-def test_a_shared_network_that_others_use_stays_shared(site: NetworkSite) -> None:
+def test_a_shared_network_that_others_use_stays_shared(site: NetworkHarness) -> None:
     """409 (InvalidSharedSetting)."""
     net = site.make("network", who="admin", shared=True)
     site.make("port", who="other", network_id=net["id"])
@@ -134,7 +134,7 @@ def test_a_shared_network_that_others_use_stays_shared(site: NetworkSite) -> Non
     assert reply.body["NeutronError"]["type"] == "InvalidSharedSetting"
 
 
-def test_a_revision_guards_changes(site: NetworkSite) -> None:
+def test_a_revision_guards_changes(site: NetworkHarness) -> None:
     """If-Match with another revision is 412, and every change counts."""
     net = site.make("network")
     path, body = f"/networks/{net['id']}", {"network": {"name": "x"}}
@@ -146,7 +146,7 @@ def test_a_revision_guards_changes(site: NetworkSite) -> None:
     assert site.call("DELETE", path, headers=right).status == 412
 
 
-def test_an_external_network_takes_idle_floating_addresses_along(site: NetworkSite) -> None:
+def test_an_external_network_takes_idle_floating_addresses_along(site: NetworkHarness) -> None:
     """Those that point at something keep it."""
     outside = site.outside()
     site.make("floatingip", floating_network_id=outside["id"])
@@ -154,7 +154,7 @@ def test_an_external_network_takes_idle_floating_addresses_along(site: NetworkSi
     assert site.list("floatingip", who="admin") == []
 
 
-def test_project_and_tenant_are_one(site: NetworkSite) -> None:
+def test_project_and_tenant_are_one(site: NetworkHarness) -> None:
     """Only administrators and services act for others."""
     other = {"network": {"project_id": "e" * 32}}
     assert site.call("POST", "/networks", other).status == 400

@@ -12,7 +12,7 @@ from core.errors import Conflict, NotFound, Refused
 from core.sql.callbacks import Event
 from core.sql.database import Connection
 from networkd.port_api import Binding, PortAPI
-from tests.support.network_harness import PROJECTS, NetworkSite
+from tests.support.network_harness import PROJECTS, NetworkHarness
 from tests.support.network_ports import ON_NODE1, created, do
 
 ON_NODE2 = Binding("server-1", "compute:nova", "node2")
@@ -20,7 +20,7 @@ ANOTHER = Binding("server-2", "compute:nova", "node1")
 NOWHERE = Binding("server-1", "compute:nova", "")
 
 
-def test_networks_are_those_a_project_may_put_servers_on(site: NetworkSite) -> None:
+def test_networks_are_those_a_project_may_put_servers_on(site: NetworkHarness) -> None:
     """Own and shared ones with subnets; named, whatever the caller sees."""
     own, subnet = site.network()
     shared, _ = site.network(who="admin", cidr="10.5.0.0/24")
@@ -41,7 +41,7 @@ def test_networks_are_those_a_project_may_put_servers_on(site: NetworkSite) -> N
         do(site, lambda api, db, _: api.network(db, "none"))
 
 
-def test_groups_are_found_by_id_or_name(site: NetworkSite) -> None:
+def test_groups_are_found_by_id_or_name(site: NetworkHarness) -> None:
     """In the caller's own project; a name that means two is refused."""
     first, second = (site.make("security_group", name="web") for _ in range(2))
     alone = site.make("security_group", name="db")
@@ -58,7 +58,7 @@ def test_groups_are_found_by_id_or_name(site: NetworkSite) -> None:
     assert names == {second["id"]: "web"}
 
 
-def test_created_port_is_bound_and_guarded(either: NetworkSite) -> None:
+def test_created_port_is_bound_and_guarded(either: NetworkHarness) -> None:
     """With an address, the default group and its host, which is told in the same moment."""
     network, subnet = either.network()
     either.host("node1")
@@ -76,7 +76,7 @@ def test_created_port_is_bound_and_guarded(either: NetworkSite) -> None:
         do(either, lambda api, db, me: api.port(db, me, port.id), "other")
 
 
-def test_port_is_created_with_the_rights_of_the_caller(site: NetworkSite) -> None:
+def test_port_is_created_with_the_rights_of_the_caller(site: NetworkHarness) -> None:
     """An address of one's choice is for those whose network it is; quotas and pools end as they do for everybody."""
     shared, _ = site.network(who="admin", cidr="10.5.0.0/29")
     site.update("network", shared["id"], who="admin", shared=True)
@@ -105,7 +105,7 @@ def test_port_is_created_with_the_rights_of_the_caller(site: NetworkSite) -> Non
     assert created(site, own, project_id=PROJECTS["other"], who="admin").project_id == "e" * 32
 
 
-def test_port_belongs_to_one_device(either: NetworkSite) -> None:
+def test_port_belongs_to_one_device(either: NetworkHarness) -> None:
     """Who has it may move it; nobody else gets it, frees it or removes it."""
     network, _ = either.network()
     either.host("node1")
@@ -133,7 +133,7 @@ def test_port_belongs_to_one_device(either: NetworkSite) -> None:
         do(either, lambda api, db, me: api.bind_port(db, me, made, ANOTHER))
 
 
-def test_port_of_somebody_else_is_not_bound(site: NetworkSite) -> None:
+def test_port_of_somebody_else_is_not_bound(site: NetworkHarness) -> None:
     """Seeing a port, as the owner of its network does, is not enough."""
     network, _ = site.network()
     site.update("network", network["id"], who="admin", shared=True)
@@ -143,7 +143,7 @@ def test_port_of_somebody_else_is_not_bound(site: NetworkSite) -> None:
         do(site, lambda api, db, me: api.bind_port(db, me, foreign, ON_NODE1))
 
 
-def test_groups_of_a_port_are_replaced(site: NetworkSite) -> None:
+def test_groups_of_a_port_are_replaced(site: NetworkHarness) -> None:
     """By groups that its project has."""
     network, _ = site.network()
     port = created(site, network)
@@ -155,7 +155,7 @@ def test_groups_of_a_port_are_replaced(site: NetworkSite) -> None:
         do(site, lambda api, db, me: api.set_groups(db, me, port.id, [foreign]))
 
 
-def test_a_transaction_that_fails_leaves_nothing(site: NetworkSite) -> None:
+def test_a_transaction_that_fails_leaves_nothing(site: NetworkHarness) -> None:
     """Neither a port nor a word to hosts, whatever the service above did before."""
     network, _ = site.network()
     mark = site.service.changes.feed.mark
@@ -170,7 +170,7 @@ def test_a_transaction_that_fails_leaves_nothing(site: NetworkSite) -> None:
     assert site.service.changes.feed.mark == mark
 
 
-def test_services_above_hear_of_ports(site: NetworkSite) -> None:
+def test_services_above_hear_of_ports(site: NetworkHarness) -> None:
     """Of other addresses (floating ones too), groups and devices, and of their end, which they may refuse."""
     heard: list[tuple[Event, list[str]]] = []
     for event in Event:

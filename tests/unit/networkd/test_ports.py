@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.network_harness import NetworkSite
+from tests.support.network_harness import NetworkHarness
 
 
 def kind_of(reply: Any) -> str:
@@ -20,7 +20,7 @@ def addresses(port: dict[str, Any]) -> list[str]:
     return [one["ip_address"] for one in port["fixed_ips"]]
 
 
-def test_a_port_gets_a_mac_an_address_and_the_default_group(site: NetworkSite) -> None:
+def test_a_port_gets_a_mac_an_address_and_the_default_group(site: NetworkHarness) -> None:
     """Down and unbound, as long as no host has it."""
     net, _ = site.network()
     port = site.make("port", network_id=net["id"])
@@ -33,7 +33,7 @@ def test_a_port_gets_a_mac_an_address_and_the_default_group(site: NetworkSite) -
     assert site.show("port", port["id"])["binding:vif_type"] == "unbound"
 
 
-def test_addresses_can_be_chosen(either: NetworkSite) -> None:
+def test_addresses_can_be_chosen(either: NetworkHarness) -> None:
     """By subnet, by address, or both; what is taken or outside is refused."""
     net, subnet = either.network("10.0.0.0/29")
     one = either.make("port", network_id=net["id"], fixed_ips=[{"ip_address": "10.0.0.4"}])
@@ -59,7 +59,7 @@ def test_addresses_can_be_chosen(either: NetworkSite) -> None:
     assert kind_of(either.call("POST", "/ports", body)) == "409 IpAddressGenerationFailure"
 
 
-def test_two_at_once_never_get_one_address(either: NetworkSite) -> None:
+def test_two_at_once_never_get_one_address(either: NetworkHarness) -> None:
     """Nor more than there are; the quota holds as well."""
     net, _ = either.network("10.0.0.0/28")
     either.admin("PUT", f"/quotas/{'d' * 32}", {"quota": {"port": 12}})
@@ -75,7 +75,7 @@ def test_two_at_once_never_get_one_address(either: NetworkSite) -> None:
     assert {kind_of(one) for one in replies if one.status != 201} == {"409 OverQuota"}
 
 
-def test_an_address_stays_when_a_port_gets_another(site: NetworkSite) -> None:
+def test_an_address_stays_when_a_port_gets_another(site: NetworkHarness) -> None:
     """And moves only when it must."""
     net, subnet = site.network()
     port = site.make("port", network_id=net["id"])
@@ -86,7 +86,7 @@ def test_an_address_stays_when_a_port_gets_another(site: NetworkSite) -> None:
     assert addresses(again) == ["10.0.0.3"]
 
 
-def test_a_mac_is_used_once_in_a_network(site: NetworkSite) -> None:
+def test_a_mac_is_used_once_in_a_network(site: NetworkHarness) -> None:
     """And must be one of a station."""
     net, _ = site.network()
     mac = "52:54:00:00:00:01"
@@ -102,7 +102,7 @@ def test_a_mac_is_used_once_in_a_network(site: NetworkSite) -> None:
     assert kind_of(bound) == "409 PortBound"
 
 
-def test_addresses_that_follow_from_a_mac_follow_its_change(site: NetworkSite) -> None:
+def test_addresses_that_follow_from_a_mac_follow_its_change(site: NetworkHarness) -> None:
     """The guest makes another one by itself, and would be kept from using it."""
     net, _ = site.network()
     modes = {"ipv6_ra_mode": "slaac", "ipv6_address_mode": "slaac"}
@@ -114,7 +114,7 @@ def test_addresses_that_follow_from_a_mac_follow_its_change(site: NetworkSite) -
 
 
 @pytest.mark.parametrize("value", ["a\nb", "a\rb", "a\x00b", "x\u2028y", "\x1b[0m", "x" * 256, 7])
-def test_dhcp_options_are_one_line(strict: NetworkSite, value: object) -> None:
+def test_dhcp_options_are_one_line(strict: NetworkHarness, value: object) -> None:
     """What would be another line of the server's configuration is refused (CVE-2021-40085)."""
     net, _ = strict.network()
     option = {"opt_name": "bootfile-name", "opt_value": value}
@@ -135,7 +135,7 @@ def test_dhcp_options_are_one_line(strict: NetworkSite, value: object) -> None:
     ],
 )
 def test_dhcp_options_that_no_host_can_send_are_refused(
-    strict: NetworkSite, option: dict[str, object]
+    strict: NetworkHarness, option: dict[str, object]
 ) -> None:
     """By the rules that hosts check them by."""
     net, _ = strict.network()
@@ -144,7 +144,7 @@ def test_dhcp_options_that_no_host_can_send_are_refused(
     assert kind_of(reply) == "400 InvalidInput"
 
 
-def test_dhcp_options_are_replaced_one_by_one(site: NetworkSite) -> None:
+def test_dhcp_options_are_replaced_one_by_one(site: NetworkHarness) -> None:
     """Null takes one away."""
     net, _ = site.network()
     first = [
@@ -158,14 +158,14 @@ def test_dhcp_options_are_replaced_one_by_one(site: NetworkSite) -> None:
 
 
 @pytest.mark.parametrize("name", ["a\nb", "-a", "a b", "x" * 64, "a..b", "ü"])
-def test_names_for_the_name_service_are_names(strict: NetworkSite, name: str) -> None:
+def test_names_for_the_name_service_are_names(strict: NetworkHarness, name: str) -> None:
     """They become part of its data."""
     net, _ = strict.network()
     body = {"port": {"network_id": net["id"], "dns_name": name}}
     assert strict.call("POST", "/ports", body).status == 400
 
 
-def test_names_are_answered_with_their_addresses(site: NetworkSite) -> None:
+def test_names_are_answered_with_their_addresses(site: NetworkHarness) -> None:
     """By default a host's name is its address."""
     net, _ = site.network()
     named = site.make("port", network_id=net["id"], dns_name="Web-1")
@@ -174,7 +174,7 @@ def test_names_are_answered_with_their_addresses(site: NetworkSite) -> None:
     assert plain["dns_assignment"][0]["hostname"] == "host-10-0-0-3"
 
 
-def test_pairs_and_groups_need_port_security(site: NetworkSite) -> None:
+def test_pairs_and_groups_need_port_security(site: NetworkHarness) -> None:
     """409 in both directions."""
     net, _ = site.network()
     group = site.make("security_group", name="g")
@@ -200,7 +200,7 @@ def test_pairs_and_groups_need_port_security(site: NetworkSite) -> None:
     assert done.status == 200
 
 
-def test_others_groups_are_not_there(site: NetworkSite) -> None:
+def test_others_groups_are_not_there(site: NetworkHarness) -> None:
     """404, whoever's they are."""
     net, _ = site.network()
     foreign = site.make("security_group", who="other", name="g")
@@ -208,7 +208,7 @@ def test_others_groups_are_not_there(site: NetworkSite) -> None:
     assert kind_of(site.call("POST", "/ports", body)) == "404 SecurityGroupNotFound"
 
 
-def test_on_a_shared_network_others_choose_no_address(site: NetworkSite) -> None:
+def test_on_a_shared_network_others_choose_no_address(site: NetworkHarness) -> None:
     """Nor a MAC, nor a device of the network's own, nor a host."""
     net = site.make("network", who="admin", shared=True)
     subnet = site.make(
@@ -229,7 +229,7 @@ def test_on_a_shared_network_others_choose_no_address(site: NetworkSite) -> None
 
 
 @pytest.mark.parametrize("owner", ["network:router_interface", "network:dhcp"])
-def test_nobody_pretends_to_be_a_router(strict: NetworkSite, owner: str) -> None:
+def test_nobody_pretends_to_be_a_router(strict: NetworkHarness, owner: str) -> None:
     """Ports of routers and of DHCP are made by Networking alone (CVE-2014-0056)."""
     net, subnet = strict.network()
     router = strict.router(subnet)
@@ -243,7 +243,7 @@ def test_nobody_pretends_to_be_a_router(strict: NetworkSite, owner: str) -> None
     assert kind_of(gone) == "409 ServicePortInUse"
 
 
-def test_names_of_hosts_are_names(site: NetworkSite) -> None:
+def test_names_of_hosts_are_names(site: NetworkHarness) -> None:
     """They become part of names of namespaces and devices."""
     net, _ = site.network()
     for name in ("a b", "../x", "a\nb", 5):

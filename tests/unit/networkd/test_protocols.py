@@ -8,7 +8,7 @@ from networkd import security
 from networkd.contract import Rule
 from networkd.plan import groups
 from networkd.protocols import NUMBERS
-from tests.support.network_harness import NetworkSite
+from tests.support.network_harness import NetworkHarness
 
 
 @pytest.mark.parametrize("version", [4, 6])
@@ -28,7 +28,7 @@ def test_every_accepted_protocol_is_rendered(version: int) -> None:
             assert groups.match(rule, {}) == f"{family}meta l4proto {number} ", text
 
 
-def test_synonyms_are_duplicates(site: NetworkSite) -> None:
+def test_synonyms_are_duplicates(site: NetworkHarness) -> None:
     group_id = site.make("security_group", name="web")["id"]
 
     def add(protocol: str | int | None, ethertype: str) -> int:

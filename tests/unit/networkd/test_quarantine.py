@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from networkd.port_api import Binding
-from tests.support.network_harness import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkHarness
 from tests.support.network_ports import created, do
 
 
@@ -17,7 +17,7 @@ def address_of(port: Item) -> str:
     return str(one["ip_address"])
 
 
-def test_an_address_rests_until_its_host_has_let_go(either: NetworkSite) -> None:
+def test_an_address_rests_until_its_host_has_let_go(either: NetworkHarness) -> None:
     """A port deleted under a server: its address is refused and never chosen, until the host has done what it was told since."""
     either.host("node1")
     network, subnet = either.network()
@@ -42,7 +42,7 @@ def test_an_address_rests_until_its_host_has_let_go(either: NetworkSite) -> None
 
 
 def test_a_port_that_came_and_went_between_two_reports_holds_nothing_back(
-    site: NetworkSite,
+    site: NetworkHarness,
 ) -> None:
     """Its host has never heard of it, and does what it has done before."""
     site.host("node1")
@@ -57,7 +57,7 @@ def test_a_port_that_came_and_went_between_two_reports_holds_nothing_back(
     assert address_of(site.make("port", network_id=network["id"])) == address
 
 
-def test_an_address_that_a_port_has_changed_rests_as_well(site: NetworkSite) -> None:
+def test_an_address_that_a_port_has_changed_rests_as_well(site: NetworkHarness) -> None:
     """For others; the port itself may have it back."""
     site.host("node1")
     network, _ = site.network()
@@ -71,7 +71,7 @@ def test_an_address_that_a_port_has_changed_rests_as_well(site: NetworkSite) -> 
     assert address_of(site.make("port", network_id=network["id"])) == "10.0.0.2"
 
 
-def test_an_address_is_free_at_once_where_nobody_can_use_it(site: NetworkSite) -> None:
+def test_an_address_is_free_at_once_where_nobody_can_use_it(site: NetworkHarness) -> None:
     """The service above says that the machine has let go; the host has no agent; an operator has given the host up."""
     network, _ = site.network()
     first = created(site, network)
@@ -88,7 +88,7 @@ def test_an_address_is_free_at_once_where_nobody_can_use_it(site: NetworkSite) -
     assert first.addresses == second.addresses == third.addresses == fourth.addresses
 
 
-def test_a_floating_address_rests_until_its_router_has_let_go(site: NetworkSite) -> None:
+def test_a_floating_address_rests_until_its_router_has_let_go(site: NetworkHarness) -> None:
     """Two routers on two hosts would answer for it."""
     site.host("node1")
     outside = site.outside()
@@ -107,7 +107,7 @@ def test_a_floating_address_rests_until_its_router_has_let_go(site: NetworkSite)
     assert site.make("floatingip", **wanted)["floating_ip_address"] == first["floating_ip_address"]
 
 
-def test_a_gateways_address_rests_until_its_router_has_let_go(site: NetworkSite) -> None:
+def test_a_gateways_address_rests_until_its_router_has_let_go(site: NetworkHarness) -> None:
     """The next router may be on another host."""
     site.host("node1")
     outside = site.outside()
@@ -127,7 +127,7 @@ def test_a_gateways_address_rests_until_its_router_has_let_go(site: NetworkSite)
     assert address(site.make("router", external_gateway_info=info)) == had
 
 
-def is_free(site: NetworkSite, network: Item, address: str) -> bool:
+def is_free(site: NetworkHarness, network: Item, address: str) -> bool:
     """Whether somebody who asks for it gets it."""
     asked = {"network_id": network["id"], "fixed_ips": [{"ip_address": address}]}
     status = site.admin("POST", "/ports", {"port": asked}).status
@@ -137,7 +137,7 @@ def is_free(site: NetworkSite, network: Item, address: str) -> bool:
 
 @pytest.mark.parametrize("last", ["node1", "node2"])
 def test_an_address_rests_for_every_host_that_its_port_has_left(
-    either: NetworkSite, last: str
+    either: NetworkHarness, last: str
 ) -> None:
     """It has moved, was taken from its host, and is deleted when it is nowhere."""
     hosts = {either.host("node1"), either.host("node2")}
@@ -156,7 +156,9 @@ def test_an_address_rests_for_every_host_that_its_port_has_left(
 @pytest.mark.parametrize(
     "how", ["pointed nowhere", "port deleted", "port changed", "unforwarded", "router moved"]
 )
-def test_a_floating_address_rests_however_it_has_left_its_host(site: NetworkSite, how: str) -> None:
+def test_a_floating_address_rests_however_it_has_left_its_host(
+    site: NetworkHarness, how: str
+) -> None:
     """When it is deleted, its row does not say any more who answers for it."""
     site.host("node1")
     outside = site.outside()
@@ -188,7 +190,7 @@ def test_a_floating_address_rests_however_it_has_left_its_host(site: NetworkSite
     assert is_free(site, outside, made["floating_ip_address"])
 
 
-def test_the_address_of_a_routers_leg_rests_unless_it_is_the_gateway(site: NetworkSite) -> None:
+def test_the_address_of_a_routers_leg_rests_unless_it_is_the_gateway(site: NetworkHarness) -> None:
     """That one is given to nobody who has not asked for it, and the next router needs it at once."""
     site.host("node1")
     network, subnet = site.network()

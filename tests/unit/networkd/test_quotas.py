@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from networkd.db.quotas import DEFAULTS
-from tests.support.network_harness import NetworkSite
+from tests.support.network_harness import NetworkHarness
 
 OWN = "d" * 32
 
 
-def test_limits_are_defaults_until_they_are_changed(site: NetworkSite) -> None:
+def test_limits_are_defaults_until_they_are_changed(site: NetworkHarness) -> None:
     """And again when they are forgotten."""
     path = f"/quotas/{OWN}"
     assert site.admin("GET", path).body["quota"] == DEFAULTS
@@ -26,7 +26,7 @@ def test_limits_are_defaults_until_they_are_changed(site: NetworkSite) -> None:
     assert site.admin("GET", path).body["quota"] == DEFAULTS
 
 
-def test_usage_is_what_there_is(site: NetworkSite) -> None:
+def test_usage_is_what_there_is(site: NetworkHarness) -> None:
     """Counted, never kept."""
     site.network()
     details = site.admin("GET", f"/quotas/{OWN}/details").body["quota"]
@@ -38,19 +38,19 @@ def test_usage_is_what_there_is(site: NetworkSite) -> None:
 @pytest.mark.parametrize(
     "quota", [{"network": "x"}, {"network": -2}, {"magic": 1}, {"network": True}, 7]
 )
-def test_limits_that_make_no_sense_are_400(strict: NetworkSite, quota: object) -> None:
+def test_limits_that_make_no_sense_are_400(strict: NetworkHarness, quota: object) -> None:
     """Nothing changes."""
     assert strict.admin("PUT", f"/quotas/{OWN}", {"quota": quota}).status == 400
 
 
-def test_everybody_reads_the_limits_of_their_own_project(strict: NetworkSite) -> None:
+def test_everybody_reads_the_limits_of_their_own_project(strict: NetworkHarness) -> None:
     """As `openstack quota show` does for ordinary users."""
     for path in ("", "/default", "/details"):
         assert strict.call("GET", f"/quotas/{OWN}{path}").status == 200
         assert strict.call("GET", f"/quotas/{OWN}{path}", who="other").status == 403
 
 
-def test_members_change_no_quotas(strict: NetworkSite) -> None:
+def test_members_change_no_quotas(strict: NetworkHarness) -> None:
     """And see none of others."""
     assert strict.call("PUT", f"/quotas/{OWN}", {"quota": {}}).status == 403
     assert strict.call("GET", f"/quotas/{'e' * 32}").status == 403

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.network_harness import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkHarness
 
 
 def kind_of(reply: Any) -> str:
@@ -14,13 +14,13 @@ def kind_of(reply: Any) -> str:
     return f"{reply.status} {reply.body['NeutronError']['type']}"
 
 
-def leave(site: NetworkSite, router: Item, subnet: Item) -> Any:
+def leave(site: NetworkHarness, router: Item, subnet: Item) -> Any:
     """Remove an interface."""
     path = f"/routers/{router['id']}/remove_router_interface"
     return site.call("PUT", path, {"subnet_id": subnet["id"]})
 
 
-def inside(site: NetworkSite) -> tuple[Item, Item, Item, Item]:
+def inside(site: NetworkHarness) -> tuple[Item, Item, Item, Item]:
     """An external network, a router on it, an inner network, and a port there."""
     outside = site.outside()
     net, subnet = site.network()
@@ -28,7 +28,7 @@ def inside(site: NetworkSite) -> tuple[Item, Item, Item, Item]:
     return outside, router, subnet, site.make("port", network_id=net["id"])
 
 
-def test_a_leg_has_the_gateways_address(site: NetworkSite) -> None:
+def test_a_leg_has_the_gateways_address(site: NetworkHarness) -> None:
     """And keeps the router, the subnet and the network from going."""
     net, subnet = site.network()
     router = site.router(subnet)
@@ -46,7 +46,7 @@ def test_a_leg_has_the_gateways_address(site: NetworkSite) -> None:
     assert site.call("DELETE", f"/routers/{router['id']}").status == 204
 
 
-def test_subnets_of_a_router_share_no_address(site: NetworkSite) -> None:
+def test_subnets_of_a_router_share_no_address(site: NetworkHarness) -> None:
     """The second is refused, as is the same one again."""
     _, first = site.network("10.0.0.0/24")
     _, second = site.network("10.0.0.128/25")
@@ -70,14 +70,14 @@ def test_subnets_of_a_router_share_no_address(site: NetworkSite) -> None:
         },
     ],
 )
-def test_a_leg_is_named_rightly(strict: NetworkSite, body: dict[str, Any]) -> None:
+def test_a_leg_is_named_rightly(strict: NetworkHarness, body: dict[str, Any]) -> None:
     """400 for what names none, or two."""
     router = strict.make("router")
     path = f"/routers/{router['id']}/add_router_interface"
     assert strict.call("PUT", path, body).status == 400
 
 
-def test_a_port_becomes_a_leg(site: NetworkSite) -> None:
+def test_a_port_becomes_a_leg(site: NetworkHarness) -> None:
     """Unless somebody has it, or it has no address."""
     net, _ = site.network()
     router = site.make("router")
@@ -93,7 +93,7 @@ def test_a_port_becomes_a_leg(site: NetworkSite) -> None:
     assert not held["port_security_enabled"]
 
 
-def test_ipv6_subnets_of_a_network_share_a_leg(site: NetworkSite) -> None:
+def test_ipv6_subnets_of_a_network_share_a_leg(site: NetworkHarness) -> None:
     """As Neutron does it."""
     net, first = site.network("fd00:0:0:1::/64")
     second = site.make("subnet", network_id=net["id"], cidr="fd00:0:0:2::/64", ip_version=6)
@@ -105,7 +105,7 @@ def test_ipv6_subnets_of_a_network_share_a_leg(site: NetworkSite) -> None:
     assert len(site.show("port", legs[0]["id"])["fixed_ips"]) == 1
 
 
-def test_a_gateway_comes_changes_and_goes(site: NetworkSite) -> None:
+def test_a_gateway_comes_changes_and_goes(site: NetworkHarness) -> None:
     """Its address is taken from the external network and given back."""
     outside, net = site.outside(), site.make("network")
     router = site.router(outside=outside)
@@ -123,7 +123,7 @@ def test_a_gateway_comes_changes_and_goes(site: NetworkSite) -> None:
     assert site.list("port", "device_owner=network:router_gateway", who="admin") == []
 
 
-def test_a_gateway_gets_its_address_when_there_are_any(site: NetworkSite) -> None:
+def test_a_gateway_gets_its_address_when_there_are_any(site: NetworkHarness) -> None:
     """An external network may have no subnet yet; of each version the first one counts."""
     wanted = {"router:external": True, "provider:network_type": "flat"}
     public = site.make("network", who="admin", **wanted, **{"provider:physical_network": "p"})
@@ -139,7 +139,7 @@ def test_a_gateway_gets_its_address_when_there_are_any(site: NetworkSite) -> Non
     assert held[0]["ip_address"] == "172.24.4.2"
 
 
-def test_snat_and_outer_addresses_are_for_administrators(site: NetworkSite) -> None:
+def test_snat_and_outer_addresses_are_for_administrators(site: NetworkHarness) -> None:
     """403 for everybody else."""
     outside = site.outside()
     for more in ({"enable_snat": False}, {"external_fixed_ips": [{"ip_address": "172.24.4.77"}]}):
@@ -149,7 +149,7 @@ def test_snat_and_outer_addresses_are_for_administrators(site: NetworkSite) -> N
         assert site.admin("POST", "/routers", body).status == 201
 
 
-def test_extra_routes_lead_to_neighbours(site: NetworkSite) -> None:
+def test_extra_routes_lead_to_neighbours(site: NetworkHarness) -> None:
     """Not into the void, nor to the router itself; a leg that one needs stays."""
     _, subnet = site.network()
     router = site.router(subnet)
@@ -172,7 +172,7 @@ def test_extra_routes_lead_to_neighbours(site: NetworkSite) -> None:
     assert site.update("router", router["id"], routes=None).body["router"]["routes"] == []
 
 
-def test_a_floating_address_points_at_a_port(either: NetworkSite) -> None:
+def test_a_floating_address_points_at_a_port(either: NetworkHarness) -> None:
     """Through the router between them, which keeps gateway and leg for as long."""
     outside, router, subnet, port = inside(either)
     made = either.make("floatingip", floating_network_id=outside["id"], port_id=port["id"])
@@ -191,7 +191,7 @@ def test_a_floating_address_points_at_a_port(either: NetworkSite) -> None:
     assert leave(either, router, subnet).status == 200
 
 
-def test_a_port_that_goes_lets_its_floating_address_go(site: NetworkSite) -> None:
+def test_a_port_that_goes_lets_its_floating_address_go(site: NetworkHarness) -> None:
     """The address stays its project's."""
     outside, _, _, port = inside(site)
     made = site.make("floatingip", floating_network_id=outside["id"], port_id=port["id"])
@@ -202,7 +202,7 @@ def test_a_port_that_goes_lets_its_floating_address_go(site: NetworkSite) -> Non
     assert site.list("port", "device_owner=network:floatingip", who="admin") == []
 
 
-def test_floating_addresses_that_cannot_be_are_refused(site: NetworkSite) -> None:
+def test_floating_addresses_that_cannot_be_are_refused(site: NetworkHarness) -> None:
     """No way to the port, no such address, no external network, nobody else's port."""
     outside, _, _, port = inside(site)
     name = outside["id"]
@@ -230,7 +230,7 @@ def test_floating_addresses_that_cannot_be_are_refused(site: NetworkSite) -> Non
     assert site.list("floatingip") == []
 
 
-def test_ports_are_forwarded(site: NetworkSite) -> None:
+def test_ports_are_forwarded(site: NetworkHarness) -> None:
     """One outer port to one inner one; the address points nowhere else meanwhile."""
     outside, router, _, port = inside(site)
     made = site.make("floatingip", floating_network_id=outside["id"])
@@ -270,7 +270,7 @@ def test_ports_are_forwarded(site: NetworkSite) -> None:
     assert site.update("router", router["id"], external_gateway_info={}).status == 200
 
 
-def test_forwarded_ports_keep_their_router(site: NetworkSite) -> None:
+def test_forwarded_ports_keep_their_router(site: NetworkHarness) -> None:
     """Neither a port of another protocol behind another one takes it away, nor that the address points nowhere, which it does already."""
     outside, router, _, port = inside(site)
     far_net, far_subnet = site.network("10.5.0.0/24")
@@ -286,7 +286,7 @@ def test_forwarded_ports_keep_their_router(site: NetworkSite) -> None:
     assert site.show("floatingip", made["id"])["router_id"] == router["id"]
 
 
-def test_forwarded_ports_that_make_no_sense_are_400(site: NetworkSite) -> None:
+def test_forwarded_ports_that_make_no_sense_are_400(site: NetworkHarness) -> None:
     """Each by itself."""
     outside, _, _, port = inside(site)
     made = site.make("floatingip", floating_network_id=outside["id"])
@@ -312,7 +312,7 @@ def test_forwarded_ports_that_make_no_sense_are_400(site: NetworkSite) -> None:
         assert reply.status == 400, (change, reply)
 
 
-def test_ranges_to_other_numbers_are_bounded(site: NetworkSite) -> None:
+def test_ranges_to_other_numbers_are_bounded(site: NetworkHarness) -> None:
     """A router looks their ports up one by one, and loads them with every change; all to one, or each to its own number, cost nothing."""
     outside, _, _, port = inside(site)
     made = site.make("floatingip", floating_network_id=outside["id"])
@@ -328,7 +328,7 @@ def test_ranges_to_other_numbers_are_bounded(site: NetworkSite) -> None:
         assert site.call("POST", path, {"port_forwarding": given}).status == status, outer
 
 
-def test_a_project_gets_a_network_with_a_way_out(site: NetworkSite) -> None:
+def test_a_project_gets_a_network_with_a_way_out(site: NetworkHarness) -> None:
     """Once an operator has said which; it goes as it came."""
     path = f"/auto-allocated-topology/{'d' * 32}"
     assert kind_of(site.call("GET", path)) == "409 AutoAllocationFailure"

@@ -7,12 +7,12 @@ import pytest
 from core.api.route import OWN, PUBLIC
 from networkd.api.extensions import EXTENSIONS
 from networkd.rules import RULES
-from tests.support.network_harness import NetworkSite
+from tests.support.network_harness import NetworkHarness
 
 OPEN = {("GET", "/")}  # discovery needs no token
 
 
-def test_every_route_has_a_rule_that_exists(strict: NetworkSite) -> None:
+def test_every_route_has_a_rule_that_exists(strict: NetworkHarness) -> None:
     """Public ones are named here one by one."""
     known = {rule.name for rule in RULES}
     for route in strict.app.table.routes:
@@ -22,7 +22,7 @@ def test_every_route_has_a_rule_that_exists(strict: NetworkSite) -> None:
             assert route.rule in known, route
 
 
-def test_no_route_answers_without_a_token(strict: NetworkSite) -> None:
+def test_no_route_answers_without_a_token(strict: NetworkHarness) -> None:
     """401 for every operation that is not public, whatever is in the path."""
     for route in strict.app.table.routes:
         if route.rule == PUBLIC:
@@ -33,7 +33,7 @@ def test_no_route_answers_without_a_token(strict: NetworkSite) -> None:
         assert reply.body["NeutronError"]["message"]
 
 
-def test_what_is_anothers_is_not_there(strict: NetworkSite) -> None:
+def test_what_is_anothers_is_not_there(strict: NetworkHarness) -> None:
     """Every operation on one thing, tried with another project's token: never a success."""
     net, subnet = strict.network()
     items = {
@@ -58,7 +58,7 @@ def test_what_is_anothers_is_not_there(strict: NetworkSite) -> None:
         assert reply.status in {400, 403, 404}, (route, reply)
 
 
-def test_administrators_rules_refuse_others(strict: NetworkSite) -> None:
+def test_administrators_rules_refuse_others(strict: NetworkHarness) -> None:
     """403, 404, or an empty list."""
     theirs = {rule.name for rule in RULES if rule.check == "rule:admin_only"}
     for route in strict.app.table.routes:
@@ -69,7 +69,7 @@ def test_administrators_rules_refuse_others(strict: NetworkSite) -> None:
             assert reply.status in {400, 403, 404} or empty, (route, reply)
 
 
-def test_discovery_tells_versions_resources_and_extensions(strict: NetworkSite) -> None:
+def test_discovery_tells_versions_resources_and_extensions(strict: NetworkHarness) -> None:
     """The versions without a token."""
     versions = strict.call("GET", "//", who=None).body["versions"]
     assert [one["id"] for one in versions] == ["v2.0"]
@@ -85,20 +85,20 @@ def test_discovery_tells_versions_resources_and_extensions(strict: NetworkSite) 
 
 
 @pytest.mark.parametrize("path", ["/trunks", "/qos/policies", "/rbac-policies", "/address-scopes"])
-def test_what_is_not_built_is_not_there(strict: NetworkSite, path: str) -> None:
+def test_what_is_not_built_is_not_there(strict: NetworkHarness, path: str) -> None:
     """404, as Neutron answers for an extension that is not loaded."""
     assert strict.call("GET", path).status == 404
 
 
 @pytest.mark.parametrize("raw", [b"", b"[]", b"{", b'{"network": 1}', b"\xff", b"[" * 100_000])
-def test_bodies_that_are_not_the_object_wanted_are_400(strict: NetworkSite, raw: bytes) -> None:
+def test_bodies_that_are_not_the_object_wanted_are_400(strict: NetworkHarness, raw: bytes) -> None:
     """Whatever they are instead."""
     reply = strict.call("POST", "/networks", raw=raw)
     assert reply.status == 400
     assert reply.body["NeutronError"]["type"]
 
 
-def test_an_override_of_policy_holds(site: NetworkSite) -> None:
+def test_an_override_of_policy_holds(site: NetworkHarness) -> None:
     """Written as for Neutron."""
     site.policy_file.parent.mkdir(parents=True, exist_ok=True)
     site.policy_file.write_text('"create_network:shared": "role:member"\n"create_router": "!"\n')
@@ -106,7 +106,7 @@ def test_an_override_of_policy_holds(site: NetworkSite) -> None:
     assert site.call("POST", "/routers", {"router": {}}).status == 403
 
 
-def test_zones_providers_and_addresses_left_are_told(site: NetworkSite) -> None:
+def test_zones_providers_and_addresses_left_are_told(site: NetworkHarness) -> None:
     """The last to administrators."""
     zones = site.call("GET", "/availability_zones").body["availability_zones"]
     assert {one["resource"] for one in zones} == {"network", "router"}

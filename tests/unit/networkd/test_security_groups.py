@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from tests.support.network_harness import Item, NetworkSite
+from tests.support.network_harness import Item, NetworkHarness
 
 
 def kind_of(reply: Any) -> str:
@@ -22,7 +22,7 @@ def directions(group: Item) -> list[tuple[str, str, bool]]:
     )
 
 
-def test_every_project_has_a_default_group(site: NetworkSite) -> None:
+def test_every_project_has_a_default_group(site: NetworkHarness) -> None:
     """As soon as it looks; what has it may come in, all may go out."""
     groups = site.list("security_group")
     assert [group["name"] for group in groups] == ["default"]
@@ -36,7 +36,7 @@ def test_every_project_has_a_default_group(site: NetworkSite) -> None:
     assert site.list("security_group", who="other")[0]["id"] != groups[0]["id"]
 
 
-def test_the_default_group_stays_what_it_is(site: NetworkSite) -> None:
+def test_the_default_group_stays_what_it_is(site: NetworkHarness) -> None:
     """It cannot be removed, renamed or made twice."""
     name = site.list("security_group")[0]["id"]
     gone = site.call("DELETE", f"/security-groups/{name}")
@@ -48,13 +48,13 @@ def test_the_default_group_stays_what_it_is(site: NetworkSite) -> None:
     assert site.update("security_group", name, description="ours").status == 200
 
 
-def test_a_new_group_lets_all_out_and_nothing_in(site: NetworkSite) -> None:
+def test_a_new_group_lets_all_out_and_nothing_in(site: NetworkHarness) -> None:
     """Until it has rules."""
     group = site.make("security_group", name="web")
     assert directions(group) == [("egress", "IPv4", False), ("egress", "IPv6", False)]
 
 
-def test_a_group_in_use_stays(site: NetworkSite) -> None:
+def test_a_group_in_use_stays(site: NetworkHarness) -> None:
     """And keeps its kind."""
     net, _ = site.network()
     group = site.make("security_group", name="web")
@@ -65,7 +65,7 @@ def test_a_group_in_use_stays(site: NetworkSite) -> None:
     assert kind_of(changed) == "409 SecurityGroupInUse"
 
 
-def test_a_rule_is_made_once_and_removed(site: NetworkSite) -> None:
+def test_a_rule_is_made_once_and_removed(site: NetworkHarness) -> None:
     """One that says the same in other words is the same."""
     group = site.make("security_group", name="web")
     given = {
@@ -112,7 +112,9 @@ def test_a_rule_is_made_once_and_removed(site: NetworkSite) -> None:
         {"remote_ip_prefix": "10.0.0.0/8", "remote_group_id": "self"},
     ],
 )
-def test_rules_that_make_no_sense_are_400(strict: NetworkSite, attributes: dict[str, Any]) -> None:
+def test_rules_that_make_no_sense_are_400(
+    strict: NetworkHarness, attributes: dict[str, Any]
+) -> None:
     """Each by itself."""
     group = strict.list("security_group")[0]
     given = {"security_group_id": group["id"], "direction": "ingress", **attributes}
@@ -120,7 +122,7 @@ def test_rules_that_make_no_sense_are_400(strict: NetworkSite, attributes: dict[
     assert reply.status == 400, reply
 
 
-def test_rules_name_what_their_maker_sees(site: NetworkSite) -> None:
+def test_rules_name_what_their_maker_sees(site: NetworkHarness) -> None:
     """Groups of others are not there, as owner or as remote."""
     own = site.make("security_group", name="web")
     foreign = site.make("security_group", who="other", name="web")
@@ -134,7 +136,7 @@ def test_rules_name_what_their_maker_sees(site: NetworkSite) -> None:
     assert refused(remote_address_group_id=foreign["id"]) == "404 AddressGroupNotFound"
 
 
-def test_the_rules_quota_holds(site: NetworkSite) -> None:
+def test_the_rules_quota_holds(site: NetworkHarness) -> None:
     """Those that groups begin with count."""
     site.admin("PUT", f"/quotas/{'d' * 32}", {"quota": {"security_group_rule": 7}})
     group = site.make("security_group", name="web")
@@ -144,7 +146,7 @@ def test_the_rules_quota_holds(site: NetworkSite) -> None:
     assert kind_of(site.call("POST", "/security-group-rules", body)) == "409 OverQuota"
 
 
-def test_groups_of_addresses_change_one_by_one(site: NetworkSite) -> None:
+def test_groups_of_addresses_change_one_by_one(site: NetworkHarness) -> None:
     """And stay while a rule names them."""
     made = site.make("address_group", name="office", addresses=["192.0.2.1/32", "10.0.0.0/8"])
     assert made["addresses"] == ["192.0.2.1/32", "10.0.0.0/8"]

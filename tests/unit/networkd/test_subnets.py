@@ -6,17 +6,17 @@ from typing import Any
 
 import pytest
 
-from tests.support.network_harness import NetworkSite
+from tests.support.network_harness import NetworkHarness
 
 
-def refused(site: NetworkSite, **attributes: Any) -> str:
+def refused(site: NetworkHarness, **attributes: Any) -> str:
     """Status and type of the refusal of a subnet."""
     reply = site.call("POST", "/subnets", {"subnet": {"ip_version": 4, **attributes}})
     assert reply.status in {400, 409}, reply
     return f"{reply.status} {reply.body['NeutronError']['type']}"
 
 
-def test_gateway_and_pools_follow_from_the_cidr(site: NetworkSite) -> None:
+def test_gateway_and_pools_follow_from_the_cidr(site: NetworkHarness) -> None:
     """The first address, and all others; host bits are dropped."""
     _, subnet = site.network("10.0.0.9/29")
     assert subnet["cidr"] == "10.0.0.8/29"
@@ -24,7 +24,7 @@ def test_gateway_and_pools_follow_from_the_cidr(site: NetworkSite) -> None:
     assert subnet["allocation_pools"] == [{"start": "10.0.0.10", "end": "10.0.0.14"}]
 
 
-def test_a_gateway_in_the_middle_splits_the_pool(site: NetworkSite) -> None:
+def test_a_gateway_in_the_middle_splits_the_pool(site: NetworkHarness) -> None:
     """And none leaves it whole."""
     net, subnet = site.network("10.0.0.0/28", gateway_ip="10.0.0.5")
     assert subnet["allocation_pools"] == [
@@ -82,7 +82,7 @@ def test_a_gateway_in_the_middle_splits_the_pool(site: NetworkSite) -> None:
     ],
 )
 def test_what_no_subnet_can_be_is_refused(
-    strict: NetworkSite, attributes: dict[str, Any], kind: str
+    strict: NetworkHarness, attributes: dict[str, Any], kind: str
 ) -> None:
     """With the name of Neutron's exception."""
     net, _ = strict.network()
@@ -98,14 +98,14 @@ def test_what_no_subnet_can_be_is_refused(
         {"ipv6_address_mode": "magic"},
     ],
 )
-def test_modes_of_ipv6_go_together(strict: NetworkSite, attributes: dict[str, Any]) -> None:
+def test_modes_of_ipv6_go_together(strict: NetworkHarness, attributes: dict[str, Any]) -> None:
     """400 for those that do not."""
     net, _ = strict.network()
     given = {"cidr": "fd00:0:0:2::/64", "ip_version": 6, **attributes}
     assert refused(strict, network_id=net["id"], **given).startswith("400")
 
 
-def test_a_subnet_with_addresses_in_use_stays(site: NetworkSite) -> None:
+def test_a_subnet_with_addresses_in_use_stays(site: NetworkHarness) -> None:
     """409, until the port is gone."""
     net, subnet = site.network()
     port = site.make("port", network_id=net["id"])
@@ -115,7 +115,7 @@ def test_a_subnet_with_addresses_in_use_stays(site: NetworkSite) -> None:
     assert site.call("DELETE", f"/subnets/{subnet['id']}").status == 204
 
 
-def test_hosts_make_their_own_addresses_in_a_new_subnet(site: NetworkSite) -> None:
+def test_hosts_make_their_own_addresses_in_a_new_subnet(site: NetworkHarness) -> None:
     """Ports that are there get one; they let go of it when the subnet goes."""
     net, _ = site.network()
     port = site.make("port", network_id=net["id"], who="demo")
@@ -134,7 +134,7 @@ def test_hosts_make_their_own_addresses_in_a_new_subnet(site: NetworkSite) -> No
     assert len(site.show("port", port["id"])["fixed_ips"]) == 1
 
 
-def test_a_gateway_that_a_router_has_cannot_be_changed(site: NetworkSite) -> None:
+def test_a_gateway_that_a_router_has_cannot_be_changed(site: NetworkHarness) -> None:
     """409 (GatewayIpInUse)."""
     _, subnet = site.network()
     site.router(subnet)
@@ -143,7 +143,7 @@ def test_a_gateway_that_a_router_has_cannot_be_changed(site: NetworkSite) -> Non
     assert site.update("subnet", subnet["id"], name="x", enable_dhcp=False).status == 200
 
 
-def test_pools_and_gateway_change_together(site: NetworkSite) -> None:
+def test_pools_and_gateway_change_together(site: NetworkHarness) -> None:
     """A gateway inside of a pool is refused."""
     _, subnet = site.network()
     clash = site.update("subnet", subnet["id"], gateway_ip="10.0.0.9")
@@ -153,7 +153,7 @@ def test_pools_and_gateway_change_together(site: NetworkSite) -> None:
     assert changed.body["subnet"]["allocation_pools"] == pools
 
 
-def test_subnets_are_cut_from_pools(site: NetworkSite) -> None:
+def test_subnets_are_cut_from_pools(site: NetworkHarness) -> None:
     """The lowest free prefix, or the one asked for; never twice, never beyond the bounds."""
     pool = site.make(
         "subnetpool",
@@ -174,7 +174,7 @@ def test_subnets_are_cut_from_pools(site: NetworkSite) -> None:
     assert reply.body["NeutronError"]["type"] == "SubnetPoolInUse"
 
 
-def test_pools_have_quotas_and_change_by_prefixes(site: NetworkSite) -> None:
+def test_pools_have_quotas_and_change_by_prefixes(site: NetworkHarness) -> None:
     """Addresses for each project; prefixes in use stay."""
     pool = site.make("subnetpool", name="p", prefixes=["10.8.0.0/16"], default_quota=256)
     net = site.make("network")
@@ -202,14 +202,14 @@ def test_pools_have_quotas_and_change_by_prefixes(site: NetworkSite) -> None:
     ],
 )
 def test_pools_that_make_no_sense_are_refused(
-    strict: NetworkSite, attributes: dict[str, Any]
+    strict: NetworkHarness, attributes: dict[str, Any]
 ) -> None:
     """400."""
     body = {"subnetpool": {"name": "p", **attributes}}
     assert strict.call("POST", "/subnetpools", body).status == 400
 
 
-def test_only_the_owner_of_a_network_makes_subnets_on_it(site: NetworkSite) -> None:
+def test_only_the_owner_of_a_network_makes_subnets_on_it(site: NetworkHarness) -> None:
     """403 on a shared one, 404 on one that is not seen."""
     shared = site.make("network", who="admin", shared=True)
     body = {"subnet": {"network_id": shared["id"], "cidr": "10.3.0.0/24", "ip_version": 4}}

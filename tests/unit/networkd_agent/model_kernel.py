@@ -7,7 +7,7 @@ from ipaddress import ip_interface
 import msgspec
 
 from networkd.plan import step as steps_of
-from networkd.plan.diff import NOTHING, Seen, steps
+from networkd.plan.diff import NOTHING, ObservedNamespace, steps
 from networkd.plan.plan import MACHINE, VETH, Link, Path, Plan
 
 
@@ -31,7 +31,7 @@ class ModelKernel:
         self.pairs: list[tuple[tuple[str, str], tuple[str, str]]] = []
         self.done: list[steps_of.Step] = []
 
-    def see(self, name: str) -> Seen | None:
+    def see(self, name: str) -> ObservedNamespace | None:
         space = self.spaces.get(name)
         if space is None:
             return None
@@ -41,7 +41,7 @@ class ModelKernel:
             for address in found
             if space.links[link].up and "/32" not in address and "/128" not in address
         }
-        return Seen(
+        return ObservedNamespace(
             dict(space.links),
             {link: frozenset(found) for link, found in space.addresses.items()},
             frozenset(space.paths | near),

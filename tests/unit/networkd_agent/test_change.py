@@ -8,13 +8,13 @@ from hypothesis import given, settings
 
 from networkd.contract import HostState
 from networkd.plan.change import Part, change, parts_of
-from networkd.plan.host_config import Ground
+from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import Table
 from networkd.plan.state import plan
 from networkd.plan.step import Rules, transaction
 from tests.support.network_states import states
 
-GROUND = Ground("rs-12345678", tunnel_address="192.0.2.1")
+GROUND = HostConfig("rs-12345678", tunnel_address="192.0.2.1")
 NAMES = re.compile(r"(?:jump|goto) (\w+)|@(\w+)(?![\w,])")  # `@th,64,8` is no name
 
 

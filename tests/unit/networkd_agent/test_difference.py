@@ -6,8 +6,8 @@ import msgspec
 from hypothesis import given, settings
 
 from networkd.contract import HostState
-from networkd.plan.diff import NOTHING, Seen, alike, clashes, is_ours, steps
-from networkd.plan.host_config import Ground
+from networkd.plan.diff import NOTHING, ObservedNamespace, alike, clashes, is_ours, steps
+from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import MACHINE, VETH, VXLAN, Link, Path, Space, Table
 from networkd.plan.state import plan
 from networkd.plan.step import (
@@ -23,7 +23,7 @@ from tests.support.network_states import states
 from tests.unit.networkd_agent.model_kernel import ModelKernel
 
 HOST = "rs-12345678"
-GROUND = Ground(HOST, tunnel_address="192.0.2.1")
+GROUND = HostConfig(HOST, tunnel_address="192.0.2.1")
 
 
 @settings(max_examples=40)
@@ -68,7 +68,7 @@ def test_what_is_not_ours_is_left_alone() -> None:
     """Interfaces of other names, the kernel's addresses; but an address of ours that is not wanted goes."""
     link = Link("port1", VETH, 1500, peer="leg1", peer_space=HOST)
     wanted = Space("rs-12345678-n-1", links={"port1": link}, addresses={"port1": frozenset()})
-    seen = Seen(
+    seen = ObservedNamespace(
         links={"lo": Link("lo", "", 65_536), "port1": link, "eth7": Link("eth7", VETH, 1500)},
         addresses={"port1": frozenset({"fe80::1/64"}), "lo": frozenset({"127.0.0.1/8"})},
     )
@@ -84,7 +84,9 @@ def test_a_tunnel_with_another_number_is_made_anew() -> None:
     """What cannot be changed is removed and made."""
     link = Link("vx1", VXLAN, 1450, number=7, local="192.0.2.1", port=4789)
     wanted = Space(HOST, links={"vx1": link})
-    seen = Seen(links={"lo": NOTHING.links["lo"], "vx1": msgspec.structs.replace(link, number=8)})
+    seen = ObservedNamespace(
+        links={"lo": NOTHING.links["lo"], "vx1": msgspec.structs.replace(link, number=8)}
+    )
     making, _ = steps(wanted, seen, HOST)
     assert [type(one) for one in making] == [RemoveLink, AddLink]
     assert alike(link, msgspec.structs.replace(link, mtu=9, mac="x", up=False))
@@ -94,7 +96,9 @@ def test_a_changed_table_replaces_and_a_foreign_one_stays() -> None:
     """The digest of what is known to be loaded decides; tables of ours that are not wanted go in the same transaction."""
     table = Table("inet", "rs_groups", "chain x { }")
     wanted = Space(HOST, tables=(table,))
-    seen = Seen(links={"lo": Link("lo", "", 1)}, tables={("inet", "rs_groups"): table.digest})
+    seen = ObservedNamespace(
+        links={"lo": Link("lo", "", 1)}, tables={("inet", "rs_groups"): table.digest}
+    )
     assert steps(wanted, seen, HOST) == ([], [])
     stale = msgspec.structs.replace(seen, tables={("inet", "rs_groups"): "", ("ip", "rs_old"): "x"})
     making, _ = steps(wanted, stale, HOST)
@@ -107,12 +111,12 @@ def test_a_route_that_is_replaced_is_not_removed_first() -> None:
     new = Path("0.0.0.0/0", "10.0.0.1", "port1")
     wanted = Space("rs-12345678-r-1", links={"port1": link}, paths=frozenset({new}))
     old = Path("0.0.0.0/0", "10.0.0.9", "port1")
-    seen = Seen(links={"lo": Link("lo", "", 1), "port1": link}, paths=frozenset({old}))
+    seen = ObservedNamespace(links={"lo": Link("lo", "", 1), "port1": link}, paths=frozenset({old}))
     _, wiring = steps(wanted, seen, HOST)
     assert wiring == [SetRoute(wanted.name, (new,))]
 
 
-def routed(*paths: Path) -> tuple[Space, Seen]:
+def routed(*paths: Path) -> tuple[Space, ObservedNamespace]:
     """A router with one leg, and the same as the kernel has it."""
     link = Link("port1", VETH, 1500, peer="leg1", peer_space=HOST)
     addresses = {"port1": frozenset({"10.0.0.1/24"})}
@@ -120,7 +124,7 @@ def routed(*paths: Path) -> tuple[Space, Seen]:
         "rs-12345678-r-1", links={"port1": link}, addresses=addresses, paths=frozenset(paths)
     )
     links = {"lo": Link("lo", "", 1), "port1": link}
-    return wanted, Seen(links, addresses, frozenset({NEAR, *paths}))
+    return wanted, ObservedNamespace(links, addresses, frozenset({NEAR, *paths}))
 
 
 NEAR = Path("10.0.0.0/24", "", "port1")
@@ -162,9 +166,13 @@ def test_an_address_in_a_network_that_the_machine_has_is_left_out() -> None:
     name = link.name
     wanted = Space(MACHINE, links={name: link}, addresses={name: frozenset({"172.24.4.1/24"})})
     links = {"lo": Link("lo", "", 1), name: link}
-    seen = Seen(links=links, addresses={"rs99999999aaaa": frozenset({"172.24.4.1/24"})})
+    seen = ObservedNamespace(
+        links=links, addresses={"rs99999999aaaa": frozenset({"172.24.4.1/24"})}
+    )
     assert list(clashes(wanted, seen)) == [(name, "172.24.4.1/24")]
     assert steps(wanted, seen, HOST) == ([], [])
-    free = Seen(links=links, addresses={"eth0": frozenset({"192.0.2.1/24", "2001:db8::1/64"})})
+    free = ObservedNamespace(
+        links=links, addresses={"eth0": frozenset({"192.0.2.1/24", "2001:db8::1/64"})}
+    )
     assert clashes(wanted, free) == {}
     assert [type(one) for one in steps(wanted, free, HOST)[1]] == [AddAddress]

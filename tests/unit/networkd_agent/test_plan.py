@@ -27,8 +27,8 @@ from networkd.contract import (
     Subnet,
 )
 from networkd.plan import underlay
-from networkd.plan.host_config import Ground
-from networkd.plan.metadata_ports import Askers
+from networkd.plan.host_config import HostConfig
+from networkd.plan.metadata_ports import MetadataPorts
 from networkd.plan.plan import MACHINE, Link, Listener, Plan, Space
 from networkd.plan.plan import Path as Way
 from networkd.plan.state import plan
@@ -51,7 +51,7 @@ STATE = HostState("1", "here", (NETWORK,), (), (Group(GROUP),))
 
 
 def planned(state: HostState = STATE, **ground: object) -> Plan:
-    return plan(state, Ground(HOST, **ground))
+    return plan(state, HostConfig(HOST, **ground))
 
 
 def test_tunnels_need_an_address() -> None:
@@ -93,7 +93,7 @@ def test_a_network_or_router_that_cannot_be_changed_stays_as_it_was() -> None:
         networks=(msgspec.structs.replace(NETWORK, mtu=7),),
         routers=(msgspec.structs.replace(router, ports=(odd,)),),
     )
-    found = plan(state, Ground(HOST), before.things)
+    found = plan(state, HostConfig(HOST), before.things)
     assert found.faults.keys() == {NET, router.id}
     assert found.spaces == before.spaces
     assert found.things == before.things
@@ -162,7 +162,7 @@ def test_what_fits_between_hosts_is_found() -> None:
     addresses = {"wg0": frozenset({"192.0.2.1/24", "2001:db8::1/64"})}
 
     def mtus(**ground: object) -> dict[str, int]:
-        return underlay.mtus(Ground(HOST, **ground), links, addresses)
+        return underlay.mtus(HostConfig(HOST, **ground), links, addresses)
 
     assert mtus() == {}
     assert mtus(tunnel_address="192.0.2.1") == {"": 1370}
@@ -229,7 +229,7 @@ def test_who_asks_is_found_by_network_and_address() -> None:
     """Addresses in other forms count, other networks and ports of the cloud's own do not."""
     dhcp = Port(uuid(6, 1), NET, "fa:16:3e:00:00:fe", (Address(SUB, "10.0.0.2"),), "network:dhcp")
     network = msgspec.structs.replace(NETWORK, ports=(GUEST, dhcp))
-    askers = Askers(msgspec.structs.replace(STATE, networks=(network,)))
+    askers = MetadataPorts(msgspec.structs.replace(STATE, networks=(network,)))
     assert askers.owner(NET, "10.0.0.5") == GUEST.id
     assert askers.owner(uuid(1, 2), "10.0.0.5") is None
     assert askers.owner(NET, "10.0.0.2") is None
@@ -260,7 +260,7 @@ def test_tunnels_use_the_nodes_address_unless_told_otherwise(tmp_path: Path) -> 
     path = tmp_path / agent_settings.FILE
     path.write_text('{"tunnel_address": "192.0.2.9", "bridges": {"public": "br-ex"}}')
     found = agent_settings.ground(agent_settings.load(tmp_path), config("192.0.2.7:1"), HOST)
-    assert found == Ground(
+    assert found == HostConfig(
         HOST,
         tunnel_address="192.0.2.9",
         bridges={"public": "br-ex"},
@@ -281,7 +281,7 @@ def test_tunnels_use_the_nodes_address_unless_told_otherwise(tmp_path: Path) -> 
 
 def test_guests_ask_the_name_servers_that_the_machine_has_now(tmp_path: Path) -> None:
     """A laptop that has met another network; while it is in none, the last ones stay."""
-    file, own = tmp_path / "resolv.conf", Ground("rs-1", nat=True, name_servers=("192.0.2.1",))
+    file, own = tmp_path / "resolv.conf", HostConfig("rs-1", nat=True, name_servers=("192.0.2.1",))
     told = agent_settings.Settings(nat=True)
     assert agent_settings.follow_names(own, told, [file]) == own
     file.write_text("nameserver 192.0.2.2\n")

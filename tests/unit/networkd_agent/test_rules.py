@@ -19,7 +19,7 @@ from networkd.contract import (
     Rule,
 )
 from networkd.plan import conntrack_limits, groups, host_firewall, nat, port_security, reverse_path
-from networkd.plan.host_config import Ground
+from networkd.plan.host_config import HostConfig
 from networkd.plan.plan import VXLAN, Link
 from tests.support.network_states import uuid
 
@@ -238,12 +238,12 @@ def test_a_leg_takes_no_address_of_a_strangers_leg() -> None:
 def test_tunnels_are_heard_from_hosts_of_their_network() -> None:
     """By the device that the operator names, or by the way back to the host; a node alone has no tunnels to guard."""
     link = Link("vx1", VXLAN, 1450, number=1001, local="192.0.2.1", port=4789)
-    ground = Ground("rs-12345678", tunnel_address="192.0.2.1")
+    ground = HostConfig("rs-12345678", tunnel_address="192.0.2.1")
     peers = {"vx1": frozenset({"192.0.2.2", "2001:db8::2"})}
     text = host_firewall.table(ground, {"vx1": link}, peers).text
     assert "elements = { 192.0.2.2 . 192.0.2.1 . 0x3e9 };" in text
     assert "udp dport 4789 @th,96,24 @numbers goto tunnels" in text
     assert text.count("fib saddr . iif oif missing drop") == 2
-    named = Ground("rs-12345678", tunnel_address="192.0.2.1", tunnel_device="eth1")
+    named = HostConfig("rs-12345678", tunnel_address="192.0.2.1", tunnel_device="eth1")
     assert 'iifname != "eth1" drop' in host_firewall.table(named, {"vx1": link}, peers).text
-    assert "tunnels" not in host_firewall.table(Ground("rs-12345678"), {}, {}).text
+    assert "tunnels" not in host_firewall.table(HostConfig("rs-12345678"), {}, {}).text

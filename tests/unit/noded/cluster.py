@@ -33,8 +33,8 @@ def make_keeper(data: Path, listen: str = "127.0.0.1:7100") -> Installation:
 
 def application(
     installation: Installation, name: str, text: str, listen: str = "127.0.0.1:7200"
-) -> wire.Application:
-    return wire.Application(
+) -> wire.JoinRequest:
+    return wire.JoinRequest(
         join_token.decode_token(text)[1],
         Member(name, f"tls:{listen}", 2, 1),
         certificate_authority.make_key(installation.identity),

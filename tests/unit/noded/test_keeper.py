@@ -299,9 +299,9 @@ def test_messages_are_as_documented() -> None:
     }
     answers = {name: (body, answer) for name, _, body, answer in rows}
     counts = [text.count(",") + 1 for text in (*answers["JOIN"], answers["STANDING"][1])]
-    kinds = (wire.Application, wire.Welcome, wire.Standing)
+    kinds = (wire.JoinRequest, wire.JoinResponse, wire.NodeStatus)
     assert counts[:2] == [len(kind.__struct_fields__) for kind in kinds[:2]]
-    assert ", ".join(wire.Standing.__struct_fields__) in answers["STANDING"][1]
+    assert ", ".join(wire.NodeStatus.__struct_fields__) in answers["STANDING"][1]
 
 
 def test_devices_that_have_left_the_ring_are_forgotten(alpha: Installation) -> None:

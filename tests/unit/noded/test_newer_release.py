@@ -15,7 +15,7 @@ import xxhash
 from blockd.backup import manifest
 from core.errors import Corrupt
 from core.installation import Config, Secrets
-from core.rpc.membership import Member, Roster, Signed, decode_signed, encode_signed
+from core.rpc.membership import Member, Membership, Signed, decode_signed, encode_signed
 from core.rpc.mtls import AUTHORITY_KEY, ROSTER
 from noded import certificate_authority, primary, wire
 from ring.build import build
@@ -95,7 +95,7 @@ def test_a_newer_list_of_nodes_keeps_its_signature(tmp_path: Path) -> None:
     assert certificate_authority.verify(pem, data).roster == primary.roster_of(alpha)
 
 
-ROSTER_OF_ONE = Signed(Roster(1, "a", (Member("a", "tls:h:1", 1, 1),)), b"s")
+ROSTER_OF_ONE = Signed(Membership(1, "a", (Member("a", "tls:h:1", 1, 1),)), b"s")
 MANIFEST = manifest.Manifest("b", "v", 1 << 20, {0: manifest.Chunk("n", "d", 5)})
 FILES: list[tuple[bytes, Callable[[bytes], Any]]] = [
     (encode_draft(DRAFT), lambda data: decode_draft(data, "draft")),
@@ -118,10 +118,10 @@ def test_more_fields_of_a_backup_and_of_messages_change_nothing() -> None:
     throttle = Throttle(4, paused=True)
     longer = json.dumps([*json.loads(encode_throttle(throttle)), "later"]).encode()
     assert decode_throttle(longer, "throttle") == throttle
-    standing = wire.Standing("n", 1, 2, throttle)
+    standing = wire.NodeStatus("n", 1, 2, throttle)
     told = msgspec.msgpack.decode(wire.encode(standing))
     told[3].append("later")
-    assert wire.decode(msgspec.msgpack.encode([*told, "later"]), wire.Standing) == standing
+    assert wire.decode(msgspec.msgpack.encode([*told, "later"]), wire.NodeStatus) == standing
 
 
 def test_only_what_an_operator_writes_himself_is_read_strictly() -> None:

@@ -19,7 +19,7 @@ from objectd.placement import Placement
 from objectd.rpc.server import ObjectServer
 from ring.build import build
 from ring.epoch import Epoch
-from sim.disk import Platter, SimDisk
+from sim.disk import DiskState, SimDisk
 from tests.model import rings
 from tests.support.virtual_time import World
 
@@ -62,7 +62,7 @@ class Node:
 
     def __init__(self, world: World, index: Index | None = None) -> None:
         self.world = world
-        self.platter = Platter(random.Random(3), world.faults, CAPACITY)
+        self.platter = DiskState(random.Random(3), world.faults, CAPACITY)
         self.index: Any = MemoryIndex() if index is None else index
         self.kept = epoch_since_zero()
 

@@ -23,8 +23,8 @@ from objectd.index.interface import BAD_ROW
 from objectd.index.memory import MemoryIndex
 from objectd.main import commit_often, probe
 from objectd.maintenance import compact
-from objectd.maintenance.device_recovery import Care
-from sim.disk import Platter, SimDisk
+from objectd.maintenance.device_recovery import DeviceMaintenance
+from sim.disk import DiskState, SimDisk
 from tests.support.virtual_time import World, run
 from tests.unit.objectd.node import IDENTITY, Node, ballot, body_parts
 
@@ -53,7 +53,7 @@ def test_a_failed_device_reads_on_and_is_opened_anew_once_it_takes_writes() -> N
         opened = [node.device]
         released: list[bool] = []
         node.device.release = lambda: released.append(True)
-        Care(node.server, opened, may_open).begin(node.device)
+        DeviceMaintenance(node.server, opened, may_open).begin(node.device)
         assert (await node.accept(b"n", ballot(5), body_parts(1))).status == wire.OK
         node.platter.write_errno = errno.EIO
         assert (await node.accept(b"m", ballot(5), body_parts(2))).status == wire.FAILED
@@ -88,7 +88,7 @@ def test_a_device_that_the_ring_has_no_more_is_closed(*, has_failed: bool) -> No
         opened = [node.device]
         released: list[bool] = []
         node.device.release = lambda: released.append(True)
-        care = Care(node.server, opened, never)
+        care = DeviceMaintenance(node.server, opened, never)
         care.begin(node.device)
         if has_failed:
             node.platter.write_errno = errno.EIO
@@ -128,7 +128,7 @@ def test_a_device_is_not_opened_anew_while_its_disk_is_still_writing() -> None:
             return True
 
         opened = [node.device]
-        Care(node.server, opened, usable).begin(node.device)
+        DeviceMaintenance(node.server, opened, usable).begin(node.device)
         node.platter.faults = world.faults._replace(disk_s=60.0)
         late = asyncio.create_task(node.put_blob(b"b" * 16, b"late"))
         await asyncio.sleep(1)
@@ -194,7 +194,7 @@ def test_an_index_that_cannot_be_read_ends_the_upkeep_of_its_own_device_only() -
         nonlocal bad
         devices = []
         for number in range(2):
-            disk = SimDisk(Platter(random.Random(number), world.faults))
+            disk = SimDisk(DiskState(random.Random(number), world.faults))
             devices.append(Device(world.env(), disk, Rotten(), IDENTITY))
         bad, good = devices
         task = asyncio.create_task(commit_often(devices))
@@ -225,7 +225,7 @@ def test_one_index_keeps_no_other_from_being_committed() -> None:
     async def main(world: World) -> None:
         devices = []
         for number in range(2):
-            disk = SimDisk(Platter(random.Random(number), world.faults))
+            disk = SimDisk(DiskState(random.Random(number), world.faults))
             devices.append(Device(world.env(), disk, Odd(), IDENTITY))
             devices[-1].write_ceiling(1, lambda _: None)
         devices[0].index.odd = True  # type: ignore[attr-defined]
@@ -247,7 +247,7 @@ def test_one_device_keeps_no_other_from_its_upkeep() -> None:
     async def main(world: World) -> None:
         devices = []
         for number, kind in enumerate((Odd, SimDisk)):
-            disk = kind(Platter(random.Random(number), world.faults))
+            disk = kind(DiskState(random.Random(number), world.faults))
             devices.append(Device(world.env(), disk, MemoryIndex(), IDENTITY))
         good = devices[1]
         good.write_drop([b"%016d" % number for number in range(10)], lambda _: None)
@@ -282,7 +282,7 @@ def test_a_device_whose_directory_has_gone_takes_no_more_writes() -> None:
         async def never(device: Device) -> bool:
             return False
 
-        Care(node.server, [node.device], never).begin(node.device)
+        DeviceMaintenance(node.server, [node.device], never).begin(node.device)
         assert (await node.accept(b"n", ballot(5), body_parts(1))).status == wire.OK
         for path in list(node.platter.files):
             if path.endswith(".seg"):

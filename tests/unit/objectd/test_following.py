@@ -19,7 +19,7 @@ from objectd.rpc.server import ObjectServer
 from ring.build import build
 from ring.epoch import Epoch
 from sim.cluster import PART_POWER, SEED, make_draft
-from sim.disk import Platter, SimDisk
+from sim.disk import DiskState, SimDisk
 from sim.env import SimEnv
 from tests.support.virtual_time import World, run
 
@@ -56,9 +56,9 @@ class Machine:
             raise OSError(28, "no space left on device")
 
     def open(
-        self, number: int, platter: Platter | None = None, env: SimEnv | None = None
+        self, number: int, platter: DiskState | None = None, env: SimEnv | None = None
     ) -> Device:
-        platter = platter or Platter(random.Random(3), self.world.faults, 1 << 30)
+        platter = platter or DiskState(random.Random(3), self.world.faults, 1 << 30)
         identity = DeviceIdentity(number, f"o{number}", "sim", PART_POWER, SEED)
         return Device(env or self.world.env(), SimDisk(platter), MemoryIndex(), identity)
 

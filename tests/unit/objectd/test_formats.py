@@ -13,9 +13,9 @@ from core.rpc.frame import Frame
 from core.rpc.link import LOST
 from objectd import wire
 from objectd.index import rows
-from objectd.index.rows import BlobRow, RegisterRow, StatsRow, Tally
+from objectd.index.rows import BlobRow, PartitionDigest, RegisterRow, StatsRow
 from objectd.log import record as records
-from objectd.log.record import Place
+from objectd.log.record import LogPosition
 
 DOCS = Path(__file__).parents[3] / "docs" / "formats"
 BALLOT = bytes.fromhex("00000001" + "0000000000000002" + "00000003")
@@ -40,14 +40,16 @@ def test_the_mark_of_a_group() -> None:
 
 def test_the_rows_of_the_index() -> None:
     """Fixed parts, in the order of the document, and a checksum behind each."""
-    register = RegisterRow(BALLOT, 1, 2, 3, b"d" * 16, Place(4, 5, 6), 2, 1, 9, b"", b"ss", b"m")
+    register = RegisterRow(
+        BALLOT, 1, 2, 3, b"d" * 16, LogPosition(4, 5, 6), 2, 1, 9, b"", b"ss", b"m"
+    )
     packed = rows.pack_register(register)
     assert packed[-8:] == xxhash.xxh3_64_digest(packed[:-8])
     assert packed[:-8].hex() == (
         BALLOT.hex() + "01" "0000000000000002" "0000000000000003" + "64" * 16
         + "00000004" "0000000000000005" "00000006" "0000" "0002" "00000001" "00000009" "7373" "6d"
     )  # fmt: skip
-    blob = BlobRow(Place(1, 2, 3), 4, 5, 6, 7, 8, bad=True, stamp=9)
+    blob = BlobRow(LogPosition(1, 2, 3), 4, 5, 6, 7, 8, bad=True, stamp=9)
     assert rows.without_sum(rows.pack_blob(blob)).hex() == (
         "00000001" "0000000000000002" "00000003" "00000004" "00000005" "0000000000000006"
         "0007" "00000008" "01" "00000009"
@@ -57,7 +59,7 @@ def test_the_rows_of_the_index() -> None:
         "0000000000000001" "0000000000000002" + "64" * 16 + BALLOT.hex()
         + "0000000000000003" "0000000000000004" + "66" * 16
     )  # fmt: skip
-    tally = Tally(1, 2, b"d" * 16)
+    tally = PartitionDigest(1, 2, b"d" * 16)
     packed = rows.pack_tally(tally)
     assert packed[:-8].hex() == "00000000000000010000000000000002" + "64" * 16
     assert packed[-8:] == xxhash.xxh3_64_digest(packed[:-8])

@@ -16,7 +16,7 @@ from core.observability.metrics import Metrics
 from core.real import RealEnv
 from proxy.authenticator import Login
 from proxy.caller import AccessKey
-from proxy.router import Front, is_swift
+from proxy.router import Router, is_swift
 from proxy.s3.app import S3Front
 from proxy.swift.app import SwiftFront
 from tests.model.memory_store import MemoryStore
@@ -81,7 +81,7 @@ class Answering:
 def answers(*requests: Request) -> tuple[list[Response], Metrics]:
     metrics = Metrics()
     access = AccessLog()
-    front = Front(
+    front = Router(
         RealEnv(),
         Answering("s3", 404),
         Answering("swift", 201),
@@ -146,7 +146,7 @@ def test_a_mistake_of_ours_is_an_answer_and_a_line_in_the_log(caplog, capfdbinar
     gate = Failing(env, RootCredentials("A", "S", "u", "k", "AUTH_a", b"k" * 32))
     gate.fault = fault
     store = MemoryStore(env.wall_us, ())
-    front = Front(
+    front = Router(
         env, S3Front(store, env, gate), SwiftFront(store, env, gate), metrics=metrics, access=access
     )
     date = formatdate(usegmt=True).encode()

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from proxy.access.decision import Question, decide
+from proxy.access.decision import AccessRequest, decide
 from proxy.access.principal import ANONYMOUS, Principal
 
 OWNER = Principal("AUTH_own", "id-olga", "olga", operator=True, reader=True)
@@ -22,7 +22,7 @@ def asked(who, action, key="k", bucket="b", **context):
         name.replace("_", ":", 1).replace("_", "-"): (value,) for name, value in context.items()
     }
     of_object = "Object" in action or "Multipart" in action
-    return Question(who, "s3:" + action, "AUTH_own", bucket, key if of_object else "", given)
+    return AccessRequest(who, "s3:" + action, "AUTH_own", bucket, key if of_object else "", given)
 
 
 def may(who, action, bucket=None, object_=None, **context):

@@ -12,11 +12,11 @@ from proxy.encryption.chunks import (
     SALT_BYTES,
     TAG_BYTES,
     Body,
+    ChunkEncryptor,
     Layout,
-    Sealer,
+    ciphertext_size,
     layout_of,
     plan,
-    sealed_size,
 )
 
 KEY = b"k" * 32
@@ -32,7 +32,7 @@ def text_of(size: int, number: int = 0) -> bytes:
 
 
 def sealed(data: bytes, salt: bytes, step: int = 100_000) -> bytes:
-    sealer = Sealer(KEY, salt)
+    sealer = ChunkEncryptor(KEY, salt)
     pieces = [sealer.feed(data[at : at + step]) for at in range(0, len(data), step)]
     return b"".join([*pieces, sealer.finish()])
 
@@ -97,7 +97,7 @@ def test_a_flipped_bit_is_refused(at: int) -> None:
 def test_exchanged_chunks_are_refused() -> None:
     """Each is whole, but not in its place."""
     _, stored, layout = written([2 * CHUNK_BYTES])
-    half = sealed_size(CHUNK_BYTES)
+    half = ciphertext_size(CHUNK_BYTES)
     with pytest.raises(Corrupt):
         read(stored[half:] + stored[:half], layout, 0, 10)
 
@@ -105,7 +105,7 @@ def test_exchanged_chunks_are_refused() -> None:
 def test_exchanged_bodies_are_refused() -> None:
     """Parts of equal size."""
     _, stored, layout = written([1000, 1000])
-    half = sealed_size(1000)
+    half = ciphertext_size(1000)
     with pytest.raises(Corrupt):
         read(stored[half:] + stored[:half], layout, 0, 10)
 

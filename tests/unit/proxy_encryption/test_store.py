@@ -13,13 +13,13 @@ import pytest
 from core.errors import Corrupt, Refused, RingstackError
 from core.limits import STRIPE_BYTES
 from proxy.encryption import envelope
-from proxy.encryption.bucket_default import ATTRIBUTE, Default, kept
+from proxy.encryption.bucket_default import ATTRIBUTE, BucketEncryption, kept
 from proxy.encryption.chunks import CHUNK_BYTES
 from proxy.encryption.envelope import AES256, CUSTOMER, KMS, Method
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
-from proxy.encryption.store import Asked, EncryptedStore
+from proxy.encryption.store import EncryptedStore, SseParameters
 from store.cluster_store import ClusterStore
-from store.record import PARTS, UPLOADS, BodyDigest, Draft, Found, ObjectName, PartMark
+from store.record import PARTS, UPLOADS, BodyDigest, Draft, ObjectName, PartMark, StoredObject
 from tests.support.local_cluster import LocalCluster
 
 A, C = "AUTH_test", "safe"
@@ -41,7 +41,7 @@ async def pieces(data: bytes) -> AsyncIterator[bytes]:
         yield data[at : at + 50_000]
 
 
-async def put(store: EncryptedStore, name: ObjectName, data: bytes, **draft: Any) -> Found:
+async def put(store: EncryptedStore, name: ObjectName, data: bytes, **draft: Any) -> StoredObject:
     def finish(digest: BodyDigest) -> Draft:
         assert digest.size == len(data)
         return Draft("a/b", {"meta:k": "v"}, **draft)
@@ -49,7 +49,9 @@ async def put(store: EncryptedStore, name: ObjectName, data: bytes, **draft: Any
     return await store.put_object(name, pieces(data), finish)
 
 
-async def read(store: EncryptedStore, found: Found, start: int = 0, length: int | None = None):
+async def read(
+    store: EncryptedStore, found: StoredObject, start: int = 0, length: int | None = None
+):
     return b"".join([bytes(piece) async for piece in store.read(found, start, length)])
 
 
@@ -62,7 +64,7 @@ def on_cluster(tmp_path: Path) -> Callable[[Work], Any]:
             masters = FixedMasters(b"m" * 32)
             named = StoredKeys(local.store, local.env, masters)
             store = EncryptedStore(local.store, local.env, masters, named)
-            change = {ATTRIBUTE: kept(Default(AES256))}
+            change = {ATTRIBUTE: kept(BucketEncryption(AES256))}
             await store.create_container(A, C, policy=None, change=change)
             await store.create_container(A, "open", policy=None, change={})
             return await work(store, local.store)
@@ -83,7 +85,7 @@ def test_nothing_is_in_plain_on_any_disk(on_cluster, tmp_path: Path) -> None:
             found = await put(store, where(str(size)), text(size))
             assert await read(store, found) == text(size)
         await upload(store, [text(MIDDLE), text(50)])
-        key = Asked(Method(CUSTOMER, customer_key=b"c" * 32))
+        key = SseParameters(Method(CUSTOMER, customer_key=b"c" * 32))
         await put(store.for_request(key), where("c", container="open"), text(MIDDLE))
 
     async def plain(store: EncryptedStore, _: ClusterStore) -> None:
@@ -117,7 +119,7 @@ def test_a_copy_by_our_keys_moves_no_data(on_cluster) -> None:
 
     async def work(store: EncryptedStore, below: ClusterStore) -> None:
         source = await put(store, where("o"), text(MIDDLE))
-        kms = store.for_request(Asked(Method(KMS)))
+        kms = store.for_request(SseParameters(Method(KMS)))
         for name, view in (("same", store), ("kms", kms), ("open", store)):
             target = where(name, container="open" if name == "open" else C)
             await view.copy_object(source, target, Draft("a/b", {}))
@@ -136,14 +138,14 @@ def test_a_copy_with_a_customers_key_is_written_anew(on_cluster) -> None:
 
     async def work(store: EncryptedStore, _: ClusterStore) -> None:
         old, new = b"o" * 32, b"n" * 32
-        first = store.for_request(Asked(Method(CUSTOMER, customer_key=old), old))
+        first = store.for_request(SseParameters(Method(CUSTOMER, customer_key=old), old))
         source = await put(first, where("o"), text(MIDDLE))
-        both = store.for_request(Asked(Method(CUSTOMER, customer_key=new), old))
+        both = store.for_request(SseParameters(Method(CUSTOMER, customer_key=new), old))
         copy = await both.copy_object(source, where("o"), Draft("a/b", {}))
         assert copy.record.manifest != source.record.manifest
         with pytest.raises(Refused):
             await read(first, await first.get_object(where("o")))
-        second = store.for_request(Asked(None, new))
+        second = store.for_request(SseParameters(None, new))
         assert await read(second, await second.get_object(where("o"))) == text(MIDDLE)
 
     on_cluster(work)
@@ -153,7 +155,7 @@ def test_without_the_customers_key_an_object_is_described_and_deleted_only(on_cl
     """Large or small; reading raises before the first byte."""
 
     async def work(store: EncryptedStore, _: ClusterStore) -> None:
-        owner = store.for_request(Asked(Method(CUSTOMER, customer_key=b"c" * 32)))
+        owner = store.for_request(SseParameters(Method(CUSTOMER, customer_key=b"c" * 32)))
         for size in (SMALL, MIDDLE):
             await put(owner, where("o"), text(size))
             found = await store.get_object(where("o"))
@@ -175,7 +177,7 @@ def test_a_disabled_key_opens_nothing(on_cluster) -> None:
     async def work(store: EncryptedStore, _: ClusterStore) -> None:
         keys: Any = store._named_keys
         await keys.create("k")
-        named = store.for_request(Asked(Method(KMS, "k")))
+        named = store.for_request(SseParameters(Method(KMS, "k")))
         found = await put(named, where("o"), text(MIDDLE))
         await keys.rotate("k")
         assert await read(store, found) == text(MIDDLE)
@@ -195,8 +197,8 @@ async def upload(
     store: EncryptedStore,
     bodies: list[bytes],
     order: list[int] | None = None,
-    asked: Asked = Asked(),  # noqa: B008
-) -> Found:
+    asked: SseParameters = SseParameters(),  # noqa: B008
+) -> StoredObject:
     """Parts of an upload, joined; `order`: which of them stand for part 1, 2..."""
     view = store.for_request(asked)
     begun = await put(view, where("big\0id", UPLOADS), b"")
@@ -220,8 +222,8 @@ def test_parts_become_one_object_that_reads_by_ranges(on_cluster, sizes) -> None
     async def work(store: EncryptedStore, _: ClusterStore) -> None:
         whole = b"".join(text(size) for size in sizes)
         key = b"c" * 32
-        customer = Asked(Method(CUSTOMER, customer_key=key), key)
-        for asked in (Asked(), customer):
+        customer = SseParameters(Method(CUSTOMER, customer_key=key), key)
+        for asked in (SseParameters(), customer):
             await upload(store, [text(size) for size in sizes], asked=asked)
             view = store.for_request(asked._replace(method=None))
             found = await view.get_object(where("big"))
@@ -318,7 +320,7 @@ def test_a_checksum_tells_nothing_to_who_reads_disks(on_cluster, method: Method)
     name, value = "s3:checksum-crc32", "soQULg=="
 
     async def work(store: EncryptedStore, below: ClusterStore) -> None:
-        view = store.for_request(Asked(method, method.customer_key))
+        view = store.for_request(SseParameters(method, method.customer_key))
         draft = Draft("a/b", {name: value, "meta:k": "v"})
         found = await view.put_object(where("o"), pieces(text(SMALL)), lambda _: draft)
         assert found.record.attributes[name] == value

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 
 from core.limits import MIB
-from store.repair.throttle import BUSY_BYTES_S_MIN, BUSY_CALLS_S, CALM_S, LATE_S, Pace
+from store.repair.throttle import BUSY_BYTES_S_MIN, BUSY_CALLS_S, CALM_S, LATE_S, Throttle
 from tests.support.virtual_time import World, run
 
 
-async def took_s(pace: Pace, byte_count: int, workers: int = 4) -> float:
+async def took_s(pace: Throttle, byte_count: int, workers: int = 4) -> float:
     loop = asyncio.get_running_loop()
     began_s = loop.time()
 
@@ -27,7 +27,7 @@ def test_all_workers_together_keep_to_the_rate() -> None:
     async def main(world: World) -> None:
         del world
         for workers in (1, 8):
-            pace = Pace(10 * MIB)
+            pace = Throttle(10 * MIB)
             took = await took_s(pace, 40 * MIB, workers)
             assert 3.5 < took < 5.5
 
@@ -36,7 +36,7 @@ def test_all_workers_together_keep_to_the_rate() -> None:
 
 def test_beside_clients_the_rate_follows_how_late_timers_fire() -> None:
     """It halves while processors are scarce, never to nothing, and comes back to the busy rate, never above."""
-    pace = Pace(1000 * MIB, 10 * MIB)
+    pace = Throttle(1000 * MIB, 10 * MIB)
     pace.saw(1, 0, 0.0)
     pace.saw(1, 1000, 1.0)
 
@@ -48,7 +48,7 @@ def test_beside_clients_the_rate_follows_how_late_timers_fire() -> None:
     assert feel(0.0) == 10 * MIB
     assert feel(10 * LATE_S) == BUSY_BYTES_S_MIN
     assert feel(0.0) == 10 * MIB
-    assert Pace(MIB // 8, MIB // 8).rate_bytes_s(0.0) == MIB // 8
+    assert Throttle(MIB // 8, MIB // 8).rate_bytes_s(0.0) == MIB // 8
 
 
 def test_work_slows_down_while_clients_are_busy_and_speeds_up_after() -> None:
@@ -57,7 +57,7 @@ def test_work_slows_down_while_clients_are_busy_and_speeds_up_after() -> None:
     async def main(world: World) -> None:
         del world
         loop = asyncio.get_running_loop()
-        pace = Pace(1000 * MIB, 10 * MIB)
+        pace = Throttle(1000 * MIB, 10 * MIB)
         pace.saw(1, 100, loop.time())
         await asyncio.sleep(1)
         pace.saw(1, 100 + int(BUSY_CALLS_S) - 1, loop.time())

@@ -17,8 +17,8 @@ from store.cluster import Target
 from store.containers import OBJECTS
 from store.layout import layout_of
 from store.record import BodyDigest, Draft, ObjectName
-from store.repair.agent import Done, heal, one_pass
-from store.repair.throttle import Pace
+from store.repair.agent import PassResult, heal, one_pass
+from store.repair.throttle import Throttle
 from tests.support.local_cluster import LocalCluster
 
 ACCOUNT = "AUTH_repair"
@@ -61,16 +61,16 @@ async def read_all(cluster: LocalCluster) -> None:
             assert hashlib.md5(b"".join(parts)).hexdigest() == found.record.etag
 
 
-async def repair(cluster: LocalCluster) -> Done:
+async def repair(cluster: LocalCluster) -> PassResult:
     """Passes until one is complete (links may still be finding out about a restart), summed up."""
     registers = blobs = handoffs = 0
     for _ in range(5):
         assert await cluster.cluster.wait_up(5)
-        done = await one_pass(cluster.cluster, cluster.store, Pace(PACE))
+        done = await one_pass(cluster.cluster, cluster.store, Throttle(PACE))
         registers, blobs = registers + done.registers, blobs + done.blobs
         handoffs += done.handoffs
         if done.complete:
-            return Done(registers, blobs, handoffs, complete=True)
+            return PassResult(registers, blobs, handoffs, complete=True)
     raise AssertionError("no pass was complete")
 
 
@@ -114,7 +114,7 @@ def test_a_device_that_was_away_gets_what_it_missed(tmp_path: Path, number: int)
         first = await repair(cluster)
         assert first.complete
         assert first.registers + first.blobs > 0
-        assert await repair(cluster) == Done(0, 0, 0, complete=True)
+        assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
         replicas_agree(cluster)
         for other in range(4):
             if other != number:
@@ -141,7 +141,7 @@ def test_a_wiped_device_is_filled_again(tmp_path: Path) -> None:
         assert after.blob_count >= before.blob_count  # its last acceptances may have come later
         assert after.register_count >= before.register_count
         replicas_agree(cluster)
-        assert await repair(cluster) == Done(0, 0, 0, complete=True)
+        assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
         await cluster.stop(0)
         await read_all(cluster)
 
@@ -170,7 +170,7 @@ def test_a_sweep_that_began_on_one_device_keeps_nothing_from_it(
         assert (await target.link.ask(wire.BEGIN_SWEEP, away, begin)).status == wire.OK
         assert (await repair(cluster)).registers
         assert (await repair(cluster)).registers
-        assert await repair(cluster) == Done(0, 0, 0, complete=True)
+        assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
         replicas_agree(cluster)
 
     run(tmp_path, scenario)
@@ -200,7 +200,7 @@ def test_a_peer_that_is_away_leaves_the_pass_incomplete(tmp_path: Path) -> None:
     async def scenario(cluster: LocalCluster) -> None:
         await store_all(cluster)
         await cluster.stop(3)
-        done = await one_pass(cluster.cluster, cluster.store, Pace(PACE))
+        done = await one_pass(cluster.cluster, cluster.store, Throttle(PACE))
         assert not done.complete
         await cluster.start(3)
         assert await cluster.cluster.wait_up(5)
@@ -236,7 +236,7 @@ def test_a_moved_fragment_is_copied_and_lost_ones_are_made_from_the_same_reads(
         done = await repair(cluster)
         assert (done.blobs, done.handoffs) == (1, 0)
         assert reads(cluster) - before == policy.data
-        assert await repair(cluster) == Done(0, 0, 0, complete=True)
+        assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
 
     run(tmp_path, scenario)
 
@@ -271,9 +271,9 @@ def test_what_a_reader_finds_bad_is_replaced_at_once(tmp_path: Path, container: 
         assert b"".join(parts) == body
         device = cluster.servers[first].devices[first]
         assert device.status().damaged == 1
-        assert await heal(cluster.cluster, cluster.store, Pace(PACE)) == (1, 0)
+        assert await heal(cluster.cluster, cluster.store, Throttle(PACE)) == (1, 0)
         assert device.status().damaged == 0
-        assert await repair(cluster) == Done(0, 0, 0, complete=True)
+        assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
 
     run(tmp_path, scenario)
 
@@ -312,9 +312,9 @@ def test_a_register_that_rots_is_learned_again(tmp_path: Path) -> None:
             if device.status().damaged:
                 break
         assert device.status().damaged == 1
-        assert await heal(cluster.cluster, cluster.store, Pace(PACE)) == (1, 0)
+        assert await heal(cluster.cluster, cluster.store, Throttle(PACE)) == (1, 0)
         assert device.status().damaged == 0
-        assert await repair(cluster) == Done(0, 0, 0, complete=True)
+        assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
         replicas_agree(cluster)
 
     run(tmp_path, scenario)
@@ -345,10 +345,10 @@ def test_what_rots_where_nobody_else_has_any_is_settled(tmp_path: Path) -> None:
             assert await gone is None
         first.damage.register(range_id, name, rows.unpack_register(value))
         assert first.status().damaged == 1
-        assert await heal(cluster.cluster, cluster.store, Pace(PACE)) == (1, 0)
+        assert await heal(cluster.cluster, cluster.store, Throttle(PACE)) == (1, 0)
         assert first.status().damaged == 0
         await all_have_it(cluster)
-        assert await repair(cluster) == Done(0, 0, 0, complete=True)
+        assert await repair(cluster) == PassResult(0, 0, 0, complete=True)
         replicas_agree(cluster)
 
     run(tmp_path, scenario)

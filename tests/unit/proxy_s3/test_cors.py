@@ -7,7 +7,7 @@ from botocore.exceptions import ClientError
 
 from core.auth.s3_signature import FOR_ORIGIN, Account, path_of, signed_url
 from proxy.s3 import cors
-from proxy.s3.cors import Question, Rule
+from proxy.s3.cors import CorsRequest, Rule
 from proxy.s3.errors import S3Error
 from proxy.s3.xml import parse
 from tests.unit.proxy_s3.signer import ACCESS_KEY, SECRET_KEY, Wire
@@ -133,27 +133,27 @@ def test_rules_that_would_bloat_the_bucket_are_refused():
     ],
 )
 def test_a_star_in_an_origin_stands_for_any_text(pattern, origin, fits):
-    assert Rule((pattern,), ("GET",)).fits(Question(origin, "GET")) is fits
+    assert Rule((pattern,), ("GET",)).fits(CorsRequest(origin, "GET")) is fits
 
 
 def test_every_announced_header_must_be_allowed_whatever_its_case():
     rule = Rule(("*",), ("PUT",), headers=("Content-Type", "X-Amz-*"))
-    assert rule.fits(Question(PAGE, "PUT", ("content-type", "x-amz-meta-a")))
-    assert not rule.fits(Question(PAGE, "PUT", ("content-type", "x-token")))
+    assert rule.fits(CorsRequest(PAGE, "PUT", ("content-type", "x-amz-meta-a")))
+    assert not rule.fits(CorsRequest(PAGE, "PUT", ("content-type", "x-token")))
 
 
 def test_a_preflight_that_names_too_many_headers_is_not_compared_with_the_rules():
     rules = [Rule(("*",), ("PUT",), headers=("*",))]
     names = tuple(f"x-{number}" for number in range(101))
-    assert cors.answer_headers(rules, Question(PAGE, "PUT", names[:100])) is not None
-    assert cors.answer_headers(rules, Question(PAGE, "PUT", names)) is None
+    assert cors.answer_headers(rules, CorsRequest(PAGE, "PUT", names[:100])) is not None
+    assert cors.answer_headers(rules, CorsRequest(PAGE, "PUT", names)) is None
 
 
 def test_the_first_rule_that_fits_decides():
     rules = [Rule((PAGE,), ("GET",), max_age_s=1), Rule(("*",), ("GET",), max_age_s=2)]
-    told = dict(cors.answer_headers(rules, Question(PAGE, "GET")) or ())
+    told = dict(cors.answer_headers(rules, CorsRequest(PAGE, "GET")) or ())
     assert (told["Access-Control-Allow-Origin"], told["Access-Control-Max-Age"]) == (PAGE, "1")
-    told = dict(cors.answer_headers(rules, Question("http://b", "GET")) or ())
+    told = dict(cors.answer_headers(rules, CorsRequest("http://b", "GET")) or ())
     assert (told["Access-Control-Allow-Origin"], told["Access-Control-Max-Age"]) == ("*", "2")
 
 

@@ -9,7 +9,7 @@ import itertools
 import pytest
 
 from core.real import RealEnv
-from proxy.encryption.bucket_default import Default
+from proxy.encryption.bucket_default import BucketEncryption
 from proxy.encryption.master_keys import FixedMasters, StoredKeys
 from store.record import ObjectName
 from tests.model.memory_store import MemoryStore
@@ -444,7 +444,7 @@ def test_a_cloud_may_encrypt_everything(s3) -> None:
     """Where neither request nor bucket say anything; the bucket tells so."""
     env = RealEnv()
     model = MemoryStore(env.wall_us, POLICIES)
-    running = Site(encrypted(model, env, Default()))
+    running = Site(encrypted(model, env, BucketEncryption()))
     try:
         client = running.client()
         client.create_bucket(Bucket="bucket")

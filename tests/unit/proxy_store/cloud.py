@@ -11,7 +11,7 @@ from sim.cluster import POLICIES, SimCluster
 from sim.faults import quiet
 from sim.loop import SimLoop
 from store.cluster_store import ClusterStore
-from store.record import Draft, Found, ObjectName
+from store.record import Draft, ObjectName, StoredObject
 
 A, C = "AUTH_test", "photos"
 REPLICATED, ERASURE = POLICIES
@@ -100,7 +100,9 @@ class Cloud:
                 at = data.find(needle, at + 1)
         return count
 
-    async def put(self, name: str, data: bytes, container: str = C, store: Any = None) -> Found:
+    async def put(
+        self, name: str, data: bytes, container: str = C, store: Any = None
+    ) -> StoredObject:
         target = store or self.store
         return await target.put_object(
             where(name, container), pieces(data), lambda _: Draft("a/b", {})

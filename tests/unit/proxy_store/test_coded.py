@@ -17,8 +17,8 @@ from objectd import wire
 from ring.policy import Policy
 from store.layout import FRAGMENT_BYTES_MIN, WHOLE, layout_of, whole_bytes_max
 from store.record import Extent
-from store.repair.agent import Done, one_pass
-from store.repair.throttle import Pace
+from store.repair.agent import PassResult, one_pass
+from store.repair.throttle import Throttle
 from tests.support.local_cluster import LocalCluster
 
 pytestmark = pytest.mark.usefixtures("patient_reads")
@@ -206,8 +206,8 @@ async def until_repaired(cluster: LocalCluster) -> None:
     await asyncio.sleep(0.2)
     for _ in range(10):
         assert await cluster.cluster.wait_up(5)
-        done = await one_pass(cluster.cluster, cluster.store, Pace(1e12))
-        if done == Done(0, 0, 0, complete=True):
+        done = await one_pass(cluster.cluster, cluster.store, Throttle(1e12))
+        if done == PassResult(0, 0, 0, complete=True):
             return
     raise AssertionError(f"not repaired: {done}")
 

@@ -16,8 +16,8 @@ from objectd.device import FULL_RESERVE_BYTES
 from proxy import expirer
 from store import object_lock, versions
 from store.names import PART_LOOK_S
-from store.propose import Seen
-from store.record import VERSIONS, Draft, Found, ListQuery, ObjectName, ObjectRecord
+from store.propose import QuorumValue
+from store.record import VERSIONS, Draft, ListQuery, ObjectName, ObjectRecord, StoredObject
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, pieces, where
 
 K = where("o")
@@ -36,7 +36,7 @@ async def versioning(cloud: Cloud, state: str = "enabled") -> None:
     await cloud.store.update_container(A, C, {"versioning": state})
 
 
-async def body(cloud: Cloud, found: Found) -> bytes:
+async def body(cloud: Cloud, found: StoredObject) -> bytes:
     return b"".join([bytes(piece) async for piece in cloud.store.read(found)])
 
 
@@ -141,7 +141,7 @@ def test_a_version_is_found_while_it_becomes_the_newest(monkeypatch: pytest.Monk
         old, new = [await put(cloud, b"%d" % n * 20_000, attributes=LONG) for n in range(2)]
         get = cloud.store.get_object
 
-        async def late(name: ObjectName, **options: Any) -> Found:
+        async def late(name: ObjectName, **options: Any) -> StoredObject:
             if name.space == VERSIONS:
                 monkeypatch.undo()
                 await cloud.store_of(1).delete_version(K, new)
@@ -284,7 +284,7 @@ def test_what_was_read_for_a_version_does_not_outlive_it() -> None:
         try:
             for _ in range(20):
                 await put(cloud, b"1")
-            assert sum(isinstance(one, Seen) for one in gc.get_objects()) < 5
+            assert sum(isinstance(one, QuorumValue) for one in gc.get_objects()) < 5
         finally:
             gc.enable()
 

@@ -15,7 +15,7 @@ from store.contract import Check
 from store.names import decode_object, object_entry
 from store.policy_transition import Move
 from store.reaper import DELAY_S
-from store.record import STORAGE_CLASS, Draft, Found, ObjectRecord, Versions
+from store.record import STORAGE_CLASS, Draft, ObjectRecord, StoredObject, Versions
 from store.registers import Stored
 from store.versions import ATTRIBUTE, ENABLED, NULL
 from tests.unit.proxy_store.cloud import ERASURE, A, C, Cloud, on_cloud, pieces, where
@@ -34,7 +34,7 @@ async def blob_of(cloud: Cloud, name: str = "key", **options: Any) -> bytes:
     return (await cloud.store.get_object(where(name), **options)).record.manifest[0].blob
 
 
-async def body_of(cloud: Cloud, found: Found) -> bytes:
+async def body_of(cloud: Cloud, found: StoredObject) -> bytes:
     return b"".join([bytes(piece) async for piece in cloud.store.read(found)])
 
 

@@ -14,7 +14,7 @@ from objectd import wire
 from objectd.maintenance import compact
 from store.contract import Draft, ObjectName
 from store.local_files import LOOK_S, SharedFiles
-from store.record import Found
+from store.record import StoredObject
 from tests.support.local_cluster import LocalCluster
 from tests.support.virtual_time import run as run_virtually
 
@@ -24,7 +24,7 @@ BODY = random.Random(3).randbytes(700_000)
 NAME = ObjectName("A", "c", "o")
 
 
-async def stored(local: LocalCluster, policy: str | None = None) -> Found:
+async def stored(local: LocalCluster, policy: str | None = None) -> StoredObject:
     """An object whose place the client has learnt."""
 
     async def pieces() -> AsyncIterator[bytes]:
@@ -37,7 +37,7 @@ async def stored(local: LocalCluster, policy: str | None = None) -> Found:
     return found
 
 
-async def part(local: LocalCluster, found: Found, start: int, length: int) -> bytes:
+async def part(local: LocalCluster, found: StoredObject, start: int, length: int) -> bytes:
     """Some of an object."""
     return b"".join([bytes(one) async for one in local.store.read(found, start, length)])
 

@@ -10,7 +10,7 @@ from ring.epoch import Epoch
 from store.repair.blobs import BlobRepair
 from store.repair.plan import piece_work
 from store.repair.tables import fetch_all
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 from tests.unit.proxy_store.cloud import REPLICATED, Cloud, on_cloud, where
 
 
@@ -78,7 +78,7 @@ def test_a_pass_of_the_repair_ends_by_the_ring_it_began_with() -> None:
         fills, gives = piece_work(links.epoch, tables, [0, 1, 2, 3])
         assert fills
         assert gives
-        repair = BlobRepair(links, cloud.store.blobs, Pace())
+        repair = BlobRepair(links, cloud.store.blobs, Throttle())
         links.install(without(cloud, 0))
         await repair.fill(fills)
         await repair.give(gives)

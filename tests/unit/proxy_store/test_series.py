@@ -9,12 +9,12 @@ import pytest
 from core.errors import PreconditionFailed
 from objectd import wire
 from sim.workload import absent
-from store.propose import Seen
+from store.propose import QuorumValue
 from store.range_prepare import AGAIN_S, NAMES_MAX, SERIES_S, Series, after
 from store.record import Draft
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
-GRANT = Seen(wire.Held(), b"", confirmed=True, complete=True)
+GRANT = QuorumValue(wire.ReplicaState(), b"", confirmed=True, complete=True)
 
 
 async def add(cloud: Cloud, number: int, body: bytes = b"x", store: int = 0) -> None:

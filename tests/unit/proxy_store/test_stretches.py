@@ -6,14 +6,14 @@ import random
 
 from core.limits import SUM_BLOCK_BYTES
 from objectd import wire
-from store.record import Found
+from store.record import StoredObject
 from tests.unit.proxy_store.cloud import Cloud, on_cloud
 
 CHANCE = random.Random(4)
 BODIES = {f"o{number}": CHANCE.randbytes(50_077) for number in range(9)}
 
 
-async def stored(cloud: Cloud) -> list[tuple[str, Found]]:
+async def stored(cloud: Cloud) -> list[tuple[str, StoredObject]]:
     return [(name, await cloud.put(name, body)) for name, body in BODIES.items()]
 
 

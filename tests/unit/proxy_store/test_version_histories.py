@@ -12,7 +12,7 @@ from core.errors import NotFound
 from store.cluster_store import ClusterStore
 from store.names import PART_LOOK_S
 from store.record import VERSIONS, Draft, ListQuery, ObjectRecord
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 from store.sweep.orphans import Orphans
 from tests.unit.proxy_store.cloud import A, C, Cloud, now_s, on_cloud, pieces, where
 from tests.unit.proxy_store.test_kept_versions import expire
@@ -162,7 +162,7 @@ class History:
         links = self.cloud.cluster.proxies[0]._links
         assert links is not None
         for _ in range(3):
-            await Orphans(links, Pace(1e12)).one_pass()
+            await Orphans(links, Throttle(1e12)).one_pass()
 
     # -- verdicts ------------------------------------------------------------------------------
 

@@ -18,7 +18,7 @@ from store import envelope, names
 from store.blobs import Written
 from store.cluster import Target
 from store.record import Draft, ObjectName, ObjectRecord
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 from store.sweep.orphans import Orphans, Swept
 from tests.support.local_cluster import LocalCluster
 from tests.unit.proxy_repair.test_repair import draft, make_containers, pieces, repair
@@ -42,7 +42,7 @@ def replaced(device: Device) -> list[tuple[bytes, bytes]]:
 
 
 async def sweep(cluster: LocalCluster, slice_blobs: int = 1000) -> Swept:
-    return await Orphans(cluster.cluster, Pace(1e12), slice_blobs=slice_blobs).one_pass()
+    return await Orphans(cluster.cluster, Throttle(1e12), slice_blobs=slice_blobs).one_pass()
 
 
 async def put(cluster: LocalCluster, container: str, name: str) -> None:
@@ -145,7 +145,7 @@ def test_a_pass_that_has_lost_a_replaced_record_is_given_up_for_the_next(tmp_pat
         await put(cluster, "plain", "o")
         await orphan(cluster, 2)
         await sweep(cluster)
-        await Orphans(cluster.cluster, Pace(1e12))._begin()
+        await Orphans(cluster.cluster, Throttle(1e12))._begin()
         await put(cluster, "plain", "o")
         held = blobs(cluster)
         devices = [
@@ -229,7 +229,7 @@ class Rounds:
     def ballot(self, number: int) -> bytes:
         return make_ballot(0, self._now + number, 7, self._config)
 
-    async def prepare(self, target: Target, number: int) -> wire.Held:
+    async def prepare(self, target: Target, number: int) -> wire.ReplicaState:
         call = wire.Prepare(self.range_id, b"name", self.ballot(number), wire.WANT_ALL)
         frame = await target.link.ask(wire.PREPARE, target.device, wire.encode(call))
         assert frame.status == wire.OK
@@ -281,7 +281,7 @@ def test_a_record_that_was_replaced_on_its_only_holder_may_yet_be_chosen(
         first = await rounds.accept(a, 1, record_of(old), basis=0, stamp=old.stamp)
         assert first.status == wire.OK
         await sweep(cluster)
-        conductor = Orphans(cluster.cluster, Pace(1e12), broken=frozenset({broken}))
+        conductor = Orphans(cluster.cluster, Throttle(1e12), broken=frozenset({broken}))
         await conductor._begin()
         seen = [await rounds.prepare(target, 5) for target in (a, c)]
         new = await cluster.store.blobs.write(policy, bytes(16), BODY)

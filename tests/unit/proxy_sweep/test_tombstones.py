@@ -13,7 +13,7 @@ from objectd import wire
 from store import envelope as envelopes
 from store.record import ObjectName
 from store.registers import _Attempt
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 from store.sweep.tombstones import EVERYTHING, Reclaimed, Tombstones
 from tests.support.local_cluster import LocalCluster
 from tests.unit.proxy_repair.test_repair import draft, make_containers, pieces, repair
@@ -46,7 +46,7 @@ async def fill(cluster: LocalCluster, *, keep: int = 5) -> None:
 
 
 async def sweep(cluster: LocalCluster, older_than_us: int = FUTURE_US) -> Reclaimed:
-    return await Tombstones(cluster.cluster, Pace(1e12), older_than_us=older_than_us).one_pass()
+    return await Tombstones(cluster.cluster, Throttle(1e12), older_than_us=older_than_us).one_pass()
 
 
 def run(root: Path, scenario) -> None:

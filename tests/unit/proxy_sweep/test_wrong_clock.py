@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from core.ballot import clock_of
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 from store.sweep.orphans import Orphans
 from tests.unit.proxy_store.cloud import Cloud, on_cloud, where
 
@@ -52,7 +52,7 @@ def test_sweeps_do_not_follow_each_other_for_a_clock_that_is_ahead() -> None:
         cloud.cluster.nodes[1].process.env.skew_us = day_us // 12
         links = cloud.cluster.proxies[0]._links
         assert links is not None
-        sweep = Orphans(links, Pace(1e12))
+        sweep = Orphans(links, Throttle(1e12))
         assert await sweep.due(day_us)
         assert not (await sweep.one_pass()).problem
         assert not await sweep.due(day_us)

@@ -7,9 +7,9 @@ import json
 
 import pytest
 
-from proxy.encryption.bucket_default import ATTRIBUTE, Default, kept
+from proxy.encryption.bucket_default import ATTRIBUTE, BucketEncryption, kept
 from proxy.encryption.envelope import CUSTOMER, KMS, Method
-from proxy.encryption.store import Asked, EncryptedStore
+from proxy.encryption.store import EncryptedStore, SseParameters
 from proxy.swift.app import SwiftFront
 from store.record import Draft, ObjectName
 from tests.support.encrypted_store import encrypted
@@ -31,7 +31,7 @@ def site():
 def box(swift, site, request):
     """A container `c` whose objects are encrypted by default."""
     assert swift("PUT", "c").status == 201
-    change = {ATTRIBUTE: kept(Default(request.param))}
+    change = {ATTRIBUTE: kept(BucketEncryption(request.param))}
     site.run(site.store.update_container(swift.account, "c", change))
     return swift
 
@@ -45,7 +45,7 @@ def put_by_s3(site, account: str, method: Method) -> None:
     front: SwiftFront = site.front
     store = front._site.store
     assert isinstance(store, EncryptedStore)
-    view = store.with_opaque_tags().for_request(Asked(method))
+    view = store.with_opaque_tags().for_request(SseParameters(method))
     where = ObjectName(account, "c", "o")
     site.run(view.put_object(where, body(), lambda _: Draft("text/plain", {})))
 

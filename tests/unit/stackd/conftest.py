@@ -11,25 +11,25 @@ from authd.app import make_app, open_authority
 from authd.bootstrap import Plan, bootstrap
 from tests.support.compute_harness import PROJECTS
 from tests.support.identity_harness import ADDRESS
-from tests.support.orchestration_harness import StackSite
+from tests.support.orchestration_harness import OrchestrationHarness
 
 
 @pytest.fixture(scope="session")
-def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StackSite]:
-    made = StackSite(tmp_path_factory.mktemp("stacks"))
+def shared_site(tmp_path_factory: pytest.TempPathFactory) -> Iterator[OrchestrationHarness]:
+    made = OrchestrationHarness(tmp_path_factory.mktemp("stacks"))
     yield made
     made.close()
 
 
 @pytest.fixture
-def site(shared_site: StackSite) -> Iterator[StackSite]:
+def site(shared_site: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
     shared_site.pass_time(60)  # however long ago the last test was
     yield shared_site
     shared_site.clear()
 
 
 @pytest.fixture
-def identity(site: StackSite, tmp_path: Path) -> StackSite:
+def identity(site: OrchestrationHarness, tmp_path: Path) -> OrchestrationHarness:
     """The site with a real identity service beside the others."""
     if "/identity" not in site.service.apps._apps:
         plan = Plan(

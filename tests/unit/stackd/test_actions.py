@@ -3,17 +3,22 @@
 from __future__ import annotations
 
 from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 
-def act(site: StackSite, action: str, name: str = "one") -> str:
+def act(site: OrchestrationHarness, action: str, name: str = "one") -> str:
     """The stack's status after an action."""
     reply = site.stack("POST", f"{site.path(name)}/actions", {action: None})
     assert reply.status == 200, reply
     return str(site.made(name)["stack_status"])
 
 
-def test_servers_are_suspended_and_resumed(site: StackSite) -> None:
+def test_servers_are_suspended_and_resumed(site: OrchestrationHarness) -> None:
     """Those in groups, too. A stack that sleeps is not updated, and grows by no alarm."""
     server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
     group = resource("OS::Heat::ResourceGroup", count=1, resource_def=server)
@@ -29,7 +34,7 @@ def test_servers_are_suspended_and_resumed(site: StackSite) -> None:
     assert [row["id"] for row in site.call("GET", "/servers").body["servers"]] == [one["id"]]
 
 
-def test_a_stack_that_sleeps_is_not_restored(site: StackSite) -> None:
+def test_a_stack_that_sleeps_is_not_restored(site: OrchestrationHarness) -> None:
     """It would fail at its server, and then no resumption would wake that."""
     server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
     site.make(template_of(server=server))
@@ -43,7 +48,7 @@ def test_a_stack_that_sleeps_is_not_restored(site: StackSite) -> None:
     assert site.made()["stack_status"] == "RESTORE_COMPLETE"
 
 
-def test_in_a_group_only_what_is_not_well_is_replaced(site: StackSite) -> None:
+def test_in_a_group_only_what_is_not_well_is_replaced(site: OrchestrationHarness) -> None:
     """Whether it has never been made, or has gone since; unless the whole group is marked."""
     group = resource("OS::Heat::ResourceGroup", count=3, resource_def=for_test(fail="%index%"))
     template = template_of(group=group)
@@ -64,7 +69,9 @@ def test_in_a_group_only_what_is_not_well_is_replaced(site: StackSite) -> None:
     assert not members().items() & after.items()
 
 
-def test_a_check_finds_what_has_gone_and_an_update_makes_it_again(site: StackSite) -> None:
+def test_a_check_finds_what_has_gone_and_an_update_makes_it_again(
+    site: OrchestrationHarness,
+) -> None:
     template = template_of(disk=resource("OS::Cinder::Volume", size=1), other=for_test())
     site.make(template)
     assert act(site, "check") == "CHECK_COMPLETE"

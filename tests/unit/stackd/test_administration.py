@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import StackSite, ask, resource, template_of
+from tests.support.orchestration_harness import OrchestrationHarness, ask, resource, template_of
 
 HOME, ADMIN = PROJECTS["demo"], "demo:admin"
 PEOPLE = {
@@ -28,7 +28,7 @@ PEOPLE = {
 }
 
 
-def test_a_team_is_made_changed_and_removed(identity: StackSite) -> None:
+def test_a_team_is_made_changed_and_removed(identity: OrchestrationHarness) -> None:
     """A project, a user with a role in it, a group: all gone with their stack."""
     site = identity
     stack = site.make(template_of(**PEOPLE), who=ADMIN)
@@ -62,7 +62,7 @@ def test_a_team_is_made_changed_and_removed(identity: StackSite) -> None:
         assert ask(site, "GET", f"/identity/v3/{path}") == 404
 
 
-def test_who_administers_nothing_makes_nobody(identity: StackSite) -> None:
+def test_who_administers_nothing_makes_nobody(identity: OrchestrationHarness) -> None:
     """Not with a stack of his own, nor by changing an administrator's."""
     site = identity
     user = {"ada": resource("OS::Keystone::User", name="ada", password="secret-of-ada")}
@@ -81,7 +81,7 @@ def test_who_administers_nothing_makes_nobody(identity: StackSite) -> None:
     assert site.delete("two", who=ADMIN) == "DELETE_COMPLETE"
 
 
-def test_an_administrator_who_is_none_any_more_has_no_say(identity: StackSite) -> None:
+def test_an_administrator_who_is_none_any_more_has_no_say(identity: OrchestrationHarness) -> None:
     """Rights are those of now, not of when the stack was made."""
     site = identity
     site.make(template_of(team=PEOPLE["team"]), who=ADMIN)
@@ -91,7 +91,7 @@ def test_an_administrator_who_is_none_any_more_has_no_say(identity: StackSite) -
     assert site.delete(who=ADMIN) == "DELETE_COMPLETE"
 
 
-def test_hardware_networks_and_types(identity: StackSite) -> None:
+def test_hardware_networks_and_types(identity: OrchestrationHarness) -> None:
     """A flavor, an external network, a type of volumes that are encrypted."""
     site = identity
     made = {
@@ -128,7 +128,9 @@ def test_hardware_networks_and_types(identity: StackSite) -> None:
     assert ask(site, "GET", kind) == 404
 
 
-def test_what_members_may_not_change_is_changed_in_an_administrators_stack(site: StackSite) -> None:
+def test_what_members_may_not_change_is_changed_in_an_administrators_stack(
+    site: OrchestrationHarness,
+) -> None:
     """As with the address of a port's card, and a network for all."""
     net = {"get_resource": "net"}
 
@@ -146,7 +148,7 @@ def test_what_members_may_not_change_is_changed_in_an_administrators_stack(site:
     assert ask(site, "GET", f"/network/v2.0/ports/{port}")["port"]["mac_address"] == macs[1]
 
 
-def test_a_network_that_others_see_is_an_administrators(identity: StackSite) -> None:
+def test_a_network_that_others_see_is_an_administrators(identity: OrchestrationHarness) -> None:
     """Also by further words for that API; nobody else has such a network."""
     site = identity
 
@@ -162,7 +164,7 @@ def test_a_network_that_others_see_is_an_administrators(identity: StackSite) -> 
         assert "only an administrator" in site.make(given, name)["stack_status_reason"]
 
 
-def test_a_project_has_what_its_quotas_say(identity: StackSite) -> None:
+def test_a_project_has_what_its_quotas_say(identity: OrchestrationHarness) -> None:
     """In three services; without them it has as much as everybody."""
     site = identity
     paths = {
@@ -195,7 +197,7 @@ def test_a_project_has_what_its_quotas_say(identity: StackSite) -> None:
     assert held(team, "cores", "volumes", "router") == usual
 
 
-def test_the_catalog_and_regions_are_in_stacks(identity: StackSite) -> None:
+def test_the_catalog_and_regions_are_in_stacks(identity: OrchestrationHarness) -> None:
     """Endpoints find their service and their region, whose id is its name."""
     site = identity
 
@@ -222,7 +224,7 @@ def test_the_catalog_and_regions_are_in_stacks(identity: StackSite) -> None:
     assert ask(site, "GET", "/identity/v3/regions/north") == 404
 
 
-def test_an_aggregate_has_the_hosts_of_its_template(identity: StackSite) -> None:
+def test_an_aggregate_has_the_hosts_of_its_template(identity: OrchestrationHarness) -> None:
     """And its metadata; what its template does not say any more is taken back."""
     site = identity
 

@@ -13,7 +13,7 @@ from core.auth.service_token import on_behalf
 from tests.support.compute_harness import PROJECTS
 from tests.support.orchestration_harness import ADMIN as ADMINS
 from tests.support.orchestration_harness import (
-    StackSite,
+    OrchestrationHarness,
     ask,
     for_test,
     resource,
@@ -34,13 +34,13 @@ def sleeping() -> dict[str, Any]:
     }
 
 
-def is_there(site: StackSite) -> bool:
+def is_there(site: OrchestrationHarness) -> bool:
     """Whether the user was made."""
     return bool(ask(site, "GET", "/identity/v3/users?name=mallory")["users"])
 
 
 def as_one(
-    site: StackSite, user_id: str, method: str, path: str, body: Any = None, *roles: str
+    site: OrchestrationHarness, user_id: str, method: str, path: str, body: Any = None, *roles: str
 ) -> int:
     """What a member's request comes to, who may have more roles."""
     identity = msgspec.structs.replace(on_behalf(HOME, user_id), roles=("member", "reader", *roles))
@@ -49,7 +49,7 @@ def as_one(
     return int(site.run(asked)[0])
 
 
-def test_who_changes_a_part_does_not_stand_for_the_rest(identity: StackSite) -> None:
+def test_who_changes_a_part_does_not_stand_for_the_rest(identity: OrchestrationHarness) -> None:
     """An administrator's new value in a member's template; a template that is all his has his rights."""
     site = identity
     site.make(sleeping())
@@ -65,7 +65,7 @@ def test_who_changes_a_part_does_not_stand_for_the_rest(identity: StackSite) -> 
 
 
 @pytest.mark.parametrize("by", ["change set", "previous template", "previous value", "object"])
-def test_nor_by_cloudformations_door(identity: StackSite, by: str) -> None:
+def test_nor_by_cloudformations_door(identity: OrchestrationHarness, by: str) -> None:
     """Who executes a change set has not written it; an object may be anybody's in its project."""
     site, wakes = identity, {"ParameterKey": "wakes", "ParameterValue": "yes"}
     given: dict[str, Any] = {"TemplateBody": json.dumps(sleeping()), "Parameters": [wakes]}
@@ -94,7 +94,7 @@ def test_nor_by_cloudformations_door(identity: StackSite, by: str) -> None:
     assert not is_there(site)
 
 
-def test_an_administrators_change_set_has_his_rights(identity: StackSite) -> None:
+def test_an_administrators_change_set_has_his_rights(identity: OrchestrationHarness) -> None:
     """Also when another administrator executes it."""
     site = identity
     given = {"StackName": "one", "ChangeSetName": "c"}
@@ -105,7 +105,7 @@ def test_an_administrators_change_set_has_his_rights(identity: StackSite) -> Non
     assert is_there(site)
 
 
-def test_what_was_taken_up_for_a_member_is_not_removed_for_him(site: StackSite) -> None:
+def test_what_was_taken_up_for_a_member_is_not_removed_for_him(site: OrchestrationHarness) -> None:
     """He sees a network of another project; an administrator who deletes his stack does not delete that."""
     theirs = {"network": {"name": "theirs", "shared": True}}
     place: dict[str, Any] = {"who": "other:admin", "prefix": "/network"}
@@ -120,7 +120,7 @@ def test_what_was_taken_up_for_a_member_is_not_removed_for_him(site: StackSite) 
     site.call("DELETE", f"/v2.0/networks/{made}", **place)
 
 
-def test_a_snapshot_is_as_its_template_was_given(identity: StackSite) -> None:
+def test_a_snapshot_is_as_its_template_was_given(identity: OrchestrationHarness) -> None:
     """An administrator who restores a member's has not written it."""
     site = identity
     for who, status in ((None, "RESTORE_FAILED"), (ADMIN, "RESTORE_COMPLETE")):
@@ -140,7 +140,7 @@ def test_a_snapshot_is_as_its_template_was_given(identity: StackSite) -> None:
         site.delete(who=ADMIN)
 
 
-def test_going_back_is_done_for_who_asks_and_who_gave_it(identity: StackSite) -> None:
+def test_going_back_is_done_for_who_asks_and_who_gave_it(identity: OrchestrationHarness) -> None:
     """Neither for an administrator who is none any more, nor for a member who breaks an administrator's change off."""
     site = identity
     first, second = ADMINS + "d", ADMINS + "2"
@@ -168,7 +168,7 @@ def test_going_back_is_done_for_who_asks_and_who_gave_it(identity: StackSite) ->
         site.delete(who=ADMIN)
 
 
-def test_a_credential_without_the_role_deletes_as_a_member(identity: StackSite) -> None:
+def test_a_credential_without_the_role_deletes_as_a_member(identity: OrchestrationHarness) -> None:
     """Although its user administers the project."""
     site = identity
     site.make(template_of(ghost=MALLORY), who=ADMIN)
@@ -177,7 +177,7 @@ def test_a_credential_without_the_role_deletes_as_a_member(identity: StackSite) 
     assert is_there(site)
 
 
-def test_a_template_in_a_stores_object_is_anybodys(identity: StackSite) -> None:
+def test_a_template_in_a_stores_object_is_anybodys(identity: OrchestrationHarness) -> None:
     """Also of a stack within an administrator's."""
     site = identity
     store_template(site, "demo", json.dumps(template_of(ghost=MALLORY)).encode(), "t")
@@ -189,7 +189,9 @@ def test_a_template_in_a_stores_object_is_anybodys(identity: StackSite) -> None:
     assert not is_there(site)
 
 
-def test_a_member_does_not_say_when_an_administrators_resource_goes(identity: StackSite) -> None:
+def test_a_member_does_not_say_when_an_administrators_resource_goes(
+    identity: OrchestrationHarness,
+) -> None:
     """It stays when its stack is deleted, as the administrator's template has it."""
     site = identity
     site.make(template_of(ghost={**MALLORY, "deletion_policy": "Retain"}), who=ADMIN)
@@ -201,7 +203,7 @@ def test_a_member_does_not_say_when_an_administrators_resource_goes(identity: St
     ask(site, "DELETE", f"/identity/v3/users/{ghost}")
 
 
-def test_what_a_member_may_not_look_at_is_not_broken(identity: StackSite) -> None:
+def test_what_a_member_may_not_look_at_is_not_broken(identity: OrchestrationHarness) -> None:
     """He has an administrator's stack checked, and deleted, as his own: the next administrator's change replaces nothing."""
     site = identity
     template = template_of(ghost=MALLORY)
@@ -217,7 +219,7 @@ def test_what_a_member_may_not_look_at_is_not_broken(identity: StackSite) -> Non
         assert site.resources()["ghost"]["physical_resource_id"] == ghost
 
 
-def test_an_administrators_hidden_values_are_told_to_no_member(site: StackSite) -> None:
+def test_an_administrators_hidden_values_are_told_to_no_member(site: OrchestrationHarness) -> None:
     """Not by a template of his own, in one step or two, nor by what he takes along; his other changes keep them."""
     secret, hidden = "sekrit-word", {"word": {"type": "string", "hidden": True}}
     word = {"get_param": "word"}
@@ -251,7 +253,7 @@ def test_an_administrators_hidden_values_are_told_to_no_member(site: StackSite) 
     assert secret not in str(site.stack("DELETE", f"{site.path()}/abandon").body)
 
 
-def test_what_a_member_exports_is_his(identity: StackSite) -> None:
+def test_what_a_member_exports_is_his(identity: OrchestrationHarness) -> None:
     """He may say what an administrator's stack finds under a name, but not whom that makes."""
     site = identity
     name = {"Value": "mallory", "Export": {"Name": "who"}}
@@ -266,7 +268,7 @@ def test_what_a_member_exports_is_his(identity: StackSite) -> None:
             assert site.delete(stack, who=ADMIN) == "DELETE_COMPLETE"
 
 
-def test_nor_those_in_a_stack_that_was_within_his(site: StackSite) -> None:
+def test_nor_those_in_a_stack_that_was_within_his(site: OrchestrationHarness) -> None:
     """It is a stack of its own by then, and its template hides nothing."""
     secret, given = "sekrit-word", {"given": {"type": "string"}}
     inner = template_of(one=for_test()) | {"parameters": given}
@@ -289,7 +291,7 @@ def test_nor_those_in_a_stack_that_was_within_his(site: StackSite) -> None:
     assert site.told(name) == {"told": "******"}
 
 
-def test_nor_those_of_a_change_set_that_he_executes(site: StackSite) -> None:
+def test_nor_those_of_a_change_set_that_he_executes(site: OrchestrationHarness) -> None:
     """The values in it are the administrator's who made it."""
     hidden = {"parameters": {"word": {"type": "string", "hidden": True}}}
     template = template_of(one=for_test()) | hidden

@@ -7,8 +7,14 @@ from typing import Any
 
 import pytest
 
-from stackd.engine.converge import Change
-from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
+from stackd.engine.converge import ConvergePass
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    slow,
+    template_of,
+)
 from tests.unit.stackd import test_deployments
 from tests.unit.stackd.test_actions import act
 from tests.unit.stackd.test_going_back import around, begin, everywhere, version
@@ -19,7 +25,7 @@ WAYS = ("cancel_update", "cancel_without_rollback")
 OTHER: dict[str, Any] = {"Resources": {"a": {"Type": "OS::Heat::None"}}}
 
 
-def ask(site: StackSite, action: str) -> None:
+def ask(site: OrchestrationHarness, action: str) -> None:
     """Have it begun."""
     if action == "delete":
         reply = site.stack("DELETE", site.path())
@@ -30,7 +36,7 @@ def ask(site: StackSite, action: str) -> None:
     assert reply.status < 300, reply
 
 
-def stop(site: StackSite, action: str, how: str = WAYS[0]) -> None:
+def stop(site: OrchestrationHarness, action: str, how: str = WAYS[0]) -> None:
     """It has failed at once, and no stack within is at anything."""
     site.look()
     ask(site, how)
@@ -38,7 +44,7 @@ def stop(site: StackSite, action: str, how: str = WAYS[0]) -> None:
     assert site.stack("GET", "/stacks?show_nested=1&status=IN_PROGRESS").body["stacks"] == []
 
 
-def all_in(site: StackSite, column: str) -> dict[str, str]:
+def all_in(site: OrchestrationHarness, column: str) -> dict[str, str]:
     """Something of each resource, by its name."""
     held = site.stack("GET", f"{site.path()}/resources?nested_depth=2").body["resources"]
     return {one["resource_name"]: one[column] for one in held}
@@ -46,7 +52,9 @@ def all_in(site: StackSite, column: str) -> dict[str, str]:
 
 @pytest.mark.parametrize("action", ["check", "suspend", "resume", "snapshot"])
 @pytest.mark.parametrize("then", ["check", "suspend", "resume", "update", "delete"])
-def test_a_round_leaves_all_as_well_as_it_was(site: StackSite, action: str, then: str) -> None:
+def test_a_round_leaves_all_as_well_as_it_was(
+    site: OrchestrationHarness, action: str, then: str
+) -> None:
     waits = slow(5, action=action)
     template = template_of(outer=waits, it=around(inner=waits, after=for_test("inner")))
     site.make(template)
@@ -64,7 +72,7 @@ def test_a_round_leaves_all_as_well_as_it_was(site: StackSite, action: str, then
         assert set(all_in(site, "resource_status").values()) == {f"{then.upper()}_COMPLETE"}
 
 
-def test_a_mark_that_a_check_has_ended_does_not_come_back(site: StackSite) -> None:
+def test_a_mark_that_a_check_has_ended_does_not_come_back(site: OrchestrationHarness) -> None:
     template = template_of(it=around(disk=DISK, waits=slow(5, action="check")))
     site.make(template)
     held = _write(site, "used")
@@ -76,7 +84,9 @@ def test_a_mark_that_a_check_has_ended_does_not_come_back(site: StackSite) -> No
 
 
 @pytest.mark.parametrize("action", ["suspend", "snapshot"])
-def test_the_next_action_waits_for_what_a_service_is_still_at(site: StackSite, action: str) -> None:
+def test_the_next_action_waits_for_what_a_service_is_still_at(
+    site: OrchestrationHarness, action: str
+) -> None:
     site.make(template_of(server=SERVER, disk=DISK))
     ask(site, action)
     stop(site, action)
@@ -88,7 +98,9 @@ def test_the_next_action_waits_for_what_a_service_is_still_at(site: StackSite, a
 
 
 @pytest.mark.parametrize("then", ["resume", "update"])
-def test_a_guest_that_was_not_waited_for_has_not_failed(site: StackSite, then: str) -> None:
+def test_a_guest_that_was_not_waited_for_has_not_failed(
+    site: OrchestrationHarness, then: str
+) -> None:
     template = test_deployments.template(actions=["CREATE", "SUSPEND"])
     test_deployments.begun(site, template).answer(result="a")
     site.finish()
@@ -99,7 +111,7 @@ def test_a_guest_that_was_not_waited_for_has_not_failed(site: StackSite, then: s
 
 
 @pytest.mark.parametrize("then", ["update", "delete"])
-def test_a_removal_leaves_what_it_has_not_come_to(site: StackSite, then: str) -> None:
+def test_a_removal_leaves_what_it_has_not_come_to(site: OrchestrationHarness, then: str) -> None:
     waits = for_test("disk", action_wait_secs={"delete": 5})
     template = template_of(it=around(disk=DISK, waits=waits), other=resource("OS::Neutron::Net"))
     site.make(template)
@@ -115,7 +127,7 @@ def test_a_removal_leaves_what_it_has_not_come_to(site: StackSite, then: str) ->
 
 
 @everywhere
-def test_a_rollback_is_finished_by_an_update(site: StackSite, is_within: bool) -> None:
+def test_a_rollback_is_finished_by_an_update(site: OrchestrationHarness, is_within: bool) -> None:
     template = version(0, is_within, waits=slow(5, action="update", value="a"))
     site.make(template)
     held, disks = _write(site, "used"), _disks(site)
@@ -128,7 +140,7 @@ def test_a_rollback_is_finished_by_an_update(site: StackSite, is_within: bool) -
 
 
 @everywhere
-def test_an_adoption_is_finished_by_an_update(site: StackSite, is_within: bool) -> None:
+def test_an_adoption_is_finished_by_an_update(site: OrchestrationHarness, is_within: bool) -> None:
     """What it has not found yet is in no snapshot, and stays to be found."""
     template = version(0, is_within)
     site.make(template)
@@ -143,7 +155,7 @@ def test_an_adoption_is_finished_by_an_update(site: StackSite, is_within: bool) 
     assert (_words(site), volumes_of(site)) == (held, disks)
 
 
-def test_a_stack_within_that_has_just_gone_is_made_anew(site: StackSite) -> None:
+def test_a_stack_within_that_has_just_gone_is_made_anew(site: OrchestrationHarness) -> None:
     """The one around it has not seen that yet."""
     template = template_of(it=around(waits=slow(5, action="delete")))
     site.make(template)
@@ -152,13 +164,15 @@ def test_a_stack_within_that_has_just_gone_is_made_anew(site: StackSite) -> None
     site.look()
     site.pass_time(10)
     while (row := site.row(inner["stack_name"]))["status"] == "IN_PROGRESS":
-        site.run(Change(site.stackd, row).at_all())
+        site.run(ConvergePass(site.stackd, row).at_all())
     assert cancel(site, "cancel_update") == "DELETE_FAILED"
     assert site.change(template)["stack_status"] == "UPDATE_COMPLETE"
 
 
 @everywhere
-def test_a_volume_whose_removal_was_refused_is_kept(site: StackSite, is_within: bool) -> None:
+def test_a_volume_whose_removal_was_refused_is_kept(
+    site: OrchestrationHarness, is_within: bool
+) -> None:
     site.make(version(0, is_within))
     held, (disk,) = _write(site, "used"), _disks(site)
     made = site.call("POST", "/snapshots", {"snapshot": {"volume_id": disk}}, prefix="/volume/v3")
@@ -171,13 +185,15 @@ def test_a_volume_whose_removal_was_refused_is_kept(site: StackSite, is_within: 
 
 
 @pytest.mark.parametrize("action", ["suspend", "resume"])
-def test_no_round_succeeds_beside_what_it_has_passed_over(site: StackSite, action: str) -> None:
+def test_no_round_succeeds_beside_what_it_has_passed_over(
+    site: OrchestrationHarness, action: str
+) -> None:
     site.make(template_of(it=around(server=SERVER)))
     site.change(template_of(it=around(server=SERVER, bad=for_test(fail=True))))
     assert act(site, action) == f"{action.upper()}_FAILED"
 
 
-def test_what_has_gone_after_a_failed_update_is_made_again(site: StackSite) -> None:
+def test_what_has_gone_after_a_failed_update_is_made_again(site: OrchestrationHarness) -> None:
     site.make(template_of(disk=DISK))
     (disk,) = _disks(site)
     too_large = template_of(disk=resource(DISK["type"], size=100_000))

@@ -10,7 +10,12 @@ import pytest
 from stackd.template.hot import loaded
 from stackd.validation import nested
 from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 LATER = {"get_attr": ["first", "output"]}
 TYPO, NO_TYPE = for_test(valeu="a"), resource("OS::Heat::TestResorce")
@@ -67,7 +72,7 @@ def body(it: Any) -> dict[str, Any]:
         (resource("down.yaml", n=5), "Recursion depth exceeds 5"),
     ],
 )
-def test_it_is_refused_with_its_place(site: StackSite, it: Any, words: str) -> None:
+def test_it_is_refused_with_its_place(site: OrchestrationHarness, it: Any, words: str) -> None:
     site.make(template_of())
     asked = [("POST", path) for path in ("/stacks/preview", "/stacks")]
     for method, path in (*asked, ("PUT", site.path()), ("PUT", f"{site.path()}/preview")):
@@ -90,7 +95,7 @@ def test_it_is_refused_with_its_place(site: StackSite, it: Any, words: str) -> N
     ],
 )
 def test_a_validation_reads_the_templates_that_are_named(
-    site: StackSite, it: Any, text: str, words: str
+    site: OrchestrationHarness, it: Any, text: str, words: str
 ) -> None:
     reply = site.stack("POST", "/validate", {**body(it), "files": {"a.yaml": text}})
     assert reply.status == 400
@@ -116,7 +121,7 @@ def test_a_validation_reads_the_templates_that_are_named(
         resource("down.yaml", n=LATER),
     ],
 )
-def test_what_may_be_right_is_made(site: StackSite, it: Any) -> None:
+def test_what_may_be_right_is_made(site: OrchestrationHarness, it: Any) -> None:
     judged = site.stack("POST", "/validate", body(it))
     assert (judged.status, judged.body.get("Warnings")) == (200, None), judged
     made = site.make(**body(it))
@@ -130,14 +135,16 @@ def test_what_may_be_right_is_made(site: StackSite, it: Any) -> None:
         (group(resource("OS::Neutron::Pool")), IN_GROUP),
     ],
 )
-def test_what_heat_finds_valid_and_cannot_make(site: StackSite, it: Any, words: str) -> None:
+def test_what_heat_finds_valid_and_cannot_make(
+    site: OrchestrationHarness, it: Any, words: str
+) -> None:
     assert site.stack("POST", "/validate", body(it)).status == 200
     refused = site.stack("POST", "/stacks", {"stack_name": "one", **body(it)})
     assert refused.status == 400
     assert words in refused.body["explanation"]
 
 
-def test_only_so_many_stacks_are_looked_into(site: StackSite) -> None:
+def test_only_so_many_stacks_are_looked_into(site: OrchestrationHarness) -> None:
     """Five small files stand for millions; a file that is missing is seen all the same."""
     files = {"4.yaml": json.dumps(template_of())} | FILES
     for level in range(4):
@@ -150,7 +157,7 @@ def test_only_so_many_stacks_are_looked_into(site: StackSite) -> None:
         assert site.stack("POST", "/stacks", asked).status == status
 
 
-def test_groups_that_are_known_later_may_be_none(site: StackSite) -> None:
+def test_groups_that_are_known_later_may_be_none(site: OrchestrationHarness) -> None:
     given: Any = {"security_groups": {"get_param": "groups"}}
     given["networks"] = [{"port": {"get_resource": "port"}}]
     inner = template_of(
@@ -163,7 +170,7 @@ def test_groups_that_are_known_later_may_be_none(site: StackSite) -> None:
     assert made["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_a_file_is_read_only_so_often_however_many_name_it(site: StackSite) -> None:
+def test_a_file_is_read_only_so_often_however_many_name_it(site: OrchestrationHarness) -> None:
     files = {f"{at}.yaml": json.dumps(template_of({"own": at})) for at in range(10)}
     several = {f"r{at}": resource(f"{at % 10}.yaml") for at in range(100)}
     template = template_of({name: {"get_attr": [name, "own"]} for name in several}, **several)
@@ -191,7 +198,7 @@ RANDOM, NOT_TOLD = resource("OS::Heat::RandomString"), {"get_attr": ["a", "addre
         template_of({"o": NOT_TOLD}, a=resource("n.yaml", n=1)),
     ],
 )
-def test_attributes_that_heat_lets_pass(site: StackSite, inner: dict[str, Any]) -> None:
+def test_attributes_that_heat_lets_pass(site: OrchestrationHarness, inner: dict[str, Any]) -> None:
     assert site.make(**around(inner))["stack_status"] == "CREATE_COMPLETE"
 
 
@@ -203,7 +210,9 @@ def test_attributes_that_heat_lets_pass(site: StackSite, inner: dict[str, Any]) 
         template_of(a=resource("n.yaml", n=1), b=for_test(value=NOT_TOLD)),
     ],
 )
-def test_attributes_that_are_needed_and_not_told(site: StackSite, inner: dict[str, Any]) -> None:
+def test_attributes_that_are_needed_and_not_told(
+    site: OrchestrationHarness, inner: dict[str, Any]
+) -> None:
     reply = site.stack("POST", "/stacks", {"stack_name": "one", **around(inner)})
     assert "The Referenced Attribute (a address) is incorrect" in reply.body["explanation"]
 
@@ -213,14 +222,14 @@ def telling(kind: str, **schema: Any) -> dict[str, Any]:
     return template_of({"p": {"get_param": "p"}}) | {"parameters": {"p": {"type": kind, **schema}}}
 
 
-def test_a_default_of_the_environment_hides_a_wrong_one(site: StackSite) -> None:
+def test_a_default_of_the_environment_hides_a_wrong_one(site: OrchestrationHarness) -> None:
     inner = telling("string", default="", constraints=[{"length": {"min": 1}}])
     site.make(**around(inner), environment={"parameter_defaults": {"p": "key"}})
     assert site.told() == {"all": {"p": "key"}}
 
 
 @pytest.mark.parametrize("step", ["2", 2.0])
-def test_a_modulo_may_be_written_as_any_number(site: StackSite, step: Any) -> None:
+def test_a_modulo_may_be_written_as_any_number(site: OrchestrationHarness, step: Any) -> None:
     inner = telling("number", constraints=[{"modulo": {"step": step, "offset": "1"}}])
     reply = site.stack("POST", "/stacks", {"stack_name": "one", **around(inner, p=4)})
     assert "4 is not a multiple" in reply.body["explanation"]
@@ -238,14 +247,16 @@ def test_a_modulo_may_be_written_as_any_number(site: StackSite, step: Any) -> No
         (telling("string", default="usual"), "usual"),
     ],
 )
-def test_null_is_the_default_or_empty(site: StackSite, inner: dict[str, Any], value: Any) -> None:
+def test_null_is_the_default_or_empty(
+    site: OrchestrationHarness, inner: dict[str, Any], value: Any
+) -> None:
     asked = around(inner, p={"get_attr": ["none", "address"]})
     asked["template"]["resources"]["none"] = resource("OS::Heat::None")
     site.make(**asked)
     assert site.told() == {"all": {"p": value}}
 
 
-def test_a_template_may_use_the_type_that_it_stands_for(site: StackSite) -> None:
+def test_a_template_may_use_the_type_that_it_stands_for(site: OrchestrationHarness) -> None:
     kind, asked = "OS::Heat::RandomString", {"value": {"get_attr": ["it", "value"]}}
     site.make(
         template_of(asked, it=resource(kind)),
@@ -268,7 +279,7 @@ PLACE: Any = {"security_groups": ["default"], "networks": [{"port": ASKS, "netwo
     ],
 )
 def test_policies_and_ports_may_be_known_later(
-    site: StackSite, kind: str, value: Any, one: Any
+    site: OrchestrationHarness, kind: str, value: Any, one: Any
 ) -> None:
     inner = template_of(one=one) | {"parameters": {"it": {"type": kind}}}
     it = resource("in.yaml", it={"get_attr": ["first", "value"]})

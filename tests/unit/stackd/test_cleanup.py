@@ -5,14 +5,19 @@ from __future__ import annotations
 from typing import Any
 
 from tests.support.compute_harness import IMAGE
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 from tests.unit.stackd.test_going_back import around, version
 from tests.unit.stackd.test_restoration import volumes_of
 from tests.unit.stackd.test_schemas import ids, server
 from tests.unit.stackd.test_snapshots import DISK, _words, _write
 
 
-def test_returning_to_the_old_template_reinstates_the_volume(site: StackSite) -> None:
+def test_returning_to_the_old_template_reinstates_the_volume(site: OrchestrationHarness) -> None:
     site.make(version(0, is_within=True))
     contents, volumes = _write(site, "used"), volumes_of(site)
     failing = version(2, is_within=True)
@@ -22,7 +27,7 @@ def test_returning_to_the_old_template_reinstates_the_volume(site: StackSite) ->
     assert (_words(site), volumes_of(site)) == (contents, volumes)
 
 
-def test_rollback_restores_a_member_named_in_a_removal_policy(site: StackSite) -> None:
+def test_rollback_restores_a_member_named_in_a_removal_policy(site: OrchestrationHarness) -> None:
     def group(**more: Any) -> dict[str, Any]:
         return resource("OS::Heat::ResourceGroup", count=2, resource_def=DISK, **more)
 
@@ -34,7 +39,7 @@ def test_rollback_restores_a_member_named_in_a_removal_policy(site: StackSite) -
     assert (_words(site), volumes_of(site)) == (contents, volumes)
 
 
-def test_rollback_is_rejected_once_a_volume_is_being_deleted(site: StackSite) -> None:
+def test_rollback_is_rejected_once_a_volume_is_being_deleted(site: OrchestrationHarness) -> None:
     site.make(template_of(it=around(disk=DISK)))
     assert site.stack("PUT", site.path(), {"template": template_of(it=around())}).status == 202
     site.look()
@@ -43,7 +48,9 @@ def test_rollback_is_rejected_once_a_volume_is_being_deleted(site: StackSite) ->
     assert (site.made()["stack_status"], volumes_of(site)) == ("UPDATE_COMPLETE", set())
 
 
-def test_nested_attachment_is_deleted_before_the_volume_of_its_parent(site: StackSite) -> None:
+def test_nested_attachment_is_deleted_before_the_volume_of_its_parent(
+    site: OrchestrationHarness,
+) -> None:
     attachment = resource(
         "OS::Cinder::VolumeAttachment",
         instance_uuid={"get_resource": "server"},
@@ -60,7 +67,7 @@ def test_nested_attachment_is_deleted_before_the_volume_of_its_parent(site: Stac
     assert volumes_of(site) == set()
 
 
-def test_failed_cleanup_of_a_nested_stack_fails_the_update(site: StackSite) -> None:
+def test_failed_cleanup_of_a_nested_stack_fails_the_update(site: OrchestrationHarness) -> None:
     site.make(template_of(it=around(disk=DISK)), disable_rollback=False)
     (volume_id,) = volumes_of(site)
     body = {"snapshot": {"volume_id": volume_id}}
@@ -74,14 +81,16 @@ def test_failed_cleanup_of_a_nested_stack_fails_the_update(site: StackSite) -> N
     assert volumes_of(site) == set()
 
 
-def test_volume_that_is_already_being_deleted_does_not_fail_the_stack(site: StackSite) -> None:
+def test_volume_that_is_already_being_deleted_does_not_fail_the_stack(
+    site: OrchestrationHarness,
+) -> None:
     site.make(template_of(disk=DISK))
     (volume_id,) = volumes_of(site)
     assert site.call("DELETE", f"/volumes/{volume_id}", prefix="/volume/v3").status == 202
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_attachment_and_server_that_are_already_being_deleted(site: StackSite) -> None:
+def test_attachment_and_server_that_are_already_being_deleted(site: OrchestrationHarness) -> None:
     attachment = resource(
         "OS::Cinder::VolumeAttachment",
         instance_uuid={"get_resource": "first"},
@@ -96,7 +105,7 @@ def test_attachment_and_server_that_are_already_being_deleted(site: StackSite) -
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_attachment_moves_from_one_nested_stack_to_another(site: StackSite) -> None:
+def test_attachment_moves_from_one_nested_stack_to_another(site: OrchestrationHarness) -> None:
     attachment = resource(
         "OS::Cinder::VolumeAttachment",
         instance_uuid={"get_resource": "server"},

@@ -21,11 +21,11 @@ from core.http.server import Request
 from stackd.cloudformation.api import CloudFormation
 from stackd.fault import TemplateFault
 from stackd.resources.amazon_compute import fitting
-from stackd.template.definition import Design, Wanted
+from stackd.template.definition import ResolvedTemplate, StackDefinition
 from stackd.template.functions import UNKNOWN
 from stackd.template.hot import loaded
 from tests.support.compute_harness import IMAGE, PROJECTS
-from tests.support.orchestration_harness import StackSite, store_template
+from tests.support.orchestration_harness import OrchestrationHarness, store_template
 
 FACTS = {"OS::stack_name": "s", "OS::stack_id": "i", "OS::project_id": "p"}
 ONE = {"One": {"Type": "OS::Heat::TestResource"}}
@@ -94,8 +94,8 @@ Outputs:
 
 
 @pytest.fixture
-def site(tmp_path: Path) -> Iterator[StackSite]:
-    made = StackSite(tmp_path)
+def site(tmp_path: Path) -> Iterator[OrchestrationHarness]:
+    made = OrchestrationHarness(tmp_path)
     yield made
     made.close()
 
@@ -105,7 +105,7 @@ def resolved(value: Any, **template: Any) -> Any:
     if isinstance(value, str):
         value = loaded(f"value: {value}")["value"]
     raw = {"AWSTemplateFormatVersion": "2010-09-09", "Resources": ONE, **template}
-    return Design(Wanted(raw, region="here"), FACTS).value(value, "here")
+    return ResolvedTemplate(StackDefinition(raw, region="here"), FACTS).value(value, "here")
 
 
 @pytest.mark.parametrize(
@@ -169,17 +169,17 @@ def test_what_cannot_be_is_refused(value: str, error: str) -> None:
 )
 def test_a_template_that_is_none_says_why(template: dict[str, Any], error: str) -> None:
     with pytest.raises(TemplateFault, match=error):
-        Design(Wanted(template), FACTS)
+        ResolvedTemplate(StackDefinition(template), FACTS)
 
 
 def test_resources_of_openstack_have_names_as_in_heat() -> None:
     """Amazon knows letters and digits alone."""
     made = {"AWSTemplateFormatVersion": "2010-09-09"}
     made |= {"Resources": {"the_net": {"Type": "OS::Neutron::Net"}}}
-    assert list(Design(Wanted(made), FACTS).resources) == ["the_net"]
+    assert list(ResolvedTemplate(StackDefinition(made), FACTS).resources) == ["the_net"]
 
 
-def test_a_server_with_all_that_it_needs(site: StackSite) -> None:
+def test_a_server_with_all_that_it_needs(site: OrchestrationHarness) -> None:
     """Made, grown and removed; nothing of it is left."""
     outer = {"name": "outer", "router:external": True}
     network = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0").body
@@ -221,7 +221,7 @@ def test_a_server_with_all_that_it_needs(site: StackSite) -> None:
         assert [one for one in left if one["name" if key != "floatingips" else "id"] != ""] == []
 
 
-def test_a_group_of_instances_grows_by_its_policy(site: StackSite) -> None:
+def test_a_group_of_instances_grows_by_its_policy(site: OrchestrationHarness) -> None:
     """In the subnets of a VPC in turn; security groups are named by their ids."""
     template = f"""
 Resources:
@@ -282,7 +282,7 @@ def simple(value: str, **resources: Any) -> str:
     return str({"Resources": {"One": one, **resources}}).replace("'", '"')
 
 
-def test_a_deployment_and_one_without_changes(site: StackSite) -> None:
+def test_a_deployment_and_one_without_changes(site: OrchestrationHarness) -> None:
     """As `aws cloudformation deploy` goes about it."""
 
     def deploy(kind: str, template: str) -> dict[str, Any]:
@@ -318,7 +318,7 @@ def test_a_deployment_and_one_without_changes(site: StackSite) -> None:
     assert events[0]["ResourceStatus"] == "UPDATE_COMPLETE"
 
 
-def test_stacks_import_what_others_export(site: StackSite) -> None:
+def test_stacks_import_what_others_export(site: OrchestrationHarness) -> None:
     """A name has one owner, and stays as long as somebody uses it."""
     export = """
 Resources: {One: {Type: "OS::Heat::TestResource", Properties: {value: x}}}
@@ -358,7 +358,7 @@ OWN = {
 }  # about nobody else's
 
 
-def test_strangers_find_nothing(site: StackSite) -> None:
+def test_strangers_find_nothing(site: OrchestrationHarness) -> None:
     """Neither by name nor by an id that they know, whatever they ask for; readers change nothing."""
     export = simple("a")[:-1] + ', "Outputs": {"O": {"Value": "x", "Export": {"Name": "e"}}}}'
     made = site.aws("CreateStack", StackName="one", TemplateBody=export)["StackId"]
@@ -433,7 +433,9 @@ class SignedAt(SigV4Auth):
         self._inject_signature_to_request(request, self.signature(text, request))
 
 
-def signed(site: StackSite, access: str, secret: str, body: bytes, query: str = "") -> int:
+def signed(
+    site: OrchestrationHarness, access: str, secret: str, body: bytes, query: str = ""
+) -> int:
     """The status of an answer to a request that botocore has signed."""
     url = "http://cloud.test:5000/cloudformation/"
     asked = AWSRequest("POST", url, {"Host": "cloud.test:5000"}, body)
@@ -447,7 +449,7 @@ def signed(site: StackSite, access: str, secret: str, body: bytes, query: str = 
     return site.run(site.apps["/cloudformation"].handle(request)).status
 
 
-def test_a_signature_opens_what_a_token_opens(site: StackSite) -> None:
+def test_a_signature_opens_what_a_token_opens(site: OrchestrationHarness) -> None:
     project = PROJECTS["demo"]
     owner = Identity(user_id="u", project_id=project, roles=("member", "reader"))
     site.signers["KEY"] = ("secret", owner)
@@ -459,7 +461,7 @@ def test_a_signature_opens_what_a_token_opens(site: StackSite) -> None:
         assert signed(site, access, secret, body) == 403
 
 
-def test_a_stack_within_has_a_template_of_its_own(site: StackSite) -> None:
+def test_a_stack_within_has_a_template_of_its_own(site: OrchestrationHarness) -> None:
     """At another address it has another one, and changes; what it tells is told by its name."""
 
     def inner(word: str) -> bytes:
@@ -490,7 +492,7 @@ def test_a_stack_within_has_a_template_of_its_own(site: StackSite) -> None:
         site.run(site.objects.ask(PROJECTS["demo"], "DELETE", path))
 
 
-def test_a_template_may_be_an_object_of_the_project(site: StackSite) -> None:
+def test_a_template_may_be_an_object_of_the_project(site: OrchestrationHarness) -> None:
     """Long ones are; what is elsewhere, or another project's, is not read."""
     store_template(site, "demo", simple("x").encode() + b"\n#" + b"x" * 60_000)
     store_template(site, "other", simple("x").encode())

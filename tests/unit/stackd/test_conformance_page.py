@@ -7,7 +7,7 @@ from pathlib import Path
 
 from core.api.route import PUBLIC
 from stackd.resources.registry import KINDS
-from tests.support.orchestration_harness import StackSite
+from tests.support.orchestration_harness import OrchestrationHarness
 
 PAGE = Path(__file__).parents[3] / "docs" / "conformance-orchestration.md"
 ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)
@@ -15,7 +15,7 @@ ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)
 
 def test_the_page_lists_every_operation_and_type(tmp_path: Path) -> None:
     """Compared with the routing table itself."""
-    site, page = StackSite(tmp_path), PAGE.read_text()
+    site, page = OrchestrationHarness(tmp_path), PAGE.read_text()
     expected = sorted(
         (f"{one.method} {one.path}", "nobody: public" if one.rule == PUBLIC else f"`{one.rule}`")
         for one in site.apps["/orchestration"].table.routes

@@ -9,20 +9,20 @@ import pytest
 
 from core.api.client import Reply
 from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import StackSite, resource, template_of
+from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
 
 DEMO = PROJECTS["demo"]
 KIND = "OS::Swift::Container"
 
 
 def held(
-    site: StackSite, path: str, method: str = "GET", **headers: str
+    site: OrchestrationHarness, path: str, method: str = "GET", **headers: str
 ) -> tuple[int, dict[str, str]]:
     reply = site.run(site.objects.ask(DEMO, method, path, **headers))
     return reply.status, reply.headers
 
 
-def test_a_container_is_made_changed_and_removed(site: StackSite) -> None:
+def test_a_container_is_made_changed_and_removed(site: OrchestrationHarness) -> None:
     given = {"X-Container-Read": ".r:*", "X-Container-Meta": {"Colour": "blå", "Size": 1}}
     root = {"get_attr": ["box", "RootURL"]}
     made = site.make(template_of({"url": root}, box=resource(KIND, name="box", **given)))
@@ -42,7 +42,7 @@ def test_a_container_is_made_changed_and_removed(site: StackSite) -> None:
     assert held(site, "/box")[0] == 404
 
 
-def test_what_was_there_before_is_neither_taken_nor_removed(site: StackSite) -> None:
+def test_what_was_there_before_is_neither_taken_nor_removed(site: OrchestrationHarness) -> None:
     held(site, "/mine", "PUT", X_Container_Meta_Of="me")
     made = site.make(template_of(box=resource(KIND, name="mine", PurgeOnDelete=True)))
     assert made["stack_status"] == "CREATE_FAILED"
@@ -52,7 +52,9 @@ def test_what_was_there_before_is_neither_taken_nor_removed(site: StackSite) -> 
     assert held(site, "/mine", "DELETE")[0] == 204
 
 
-def test_who_is_faster_keeps_what_he_made(site: StackSite, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_who_is_faster_keeps_what_he_made(
+    site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """Somebody makes the container after a stack has looked for it: nothing of it changes."""
     ask = site.objects.call
 
@@ -75,7 +77,7 @@ def test_who_is_faster_keeps_what_he_made(site: StackSite, monkeypatch: pytest.M
 
 
 @pytest.mark.parametrize("purge", [False, True])
-def test_objects_go_only_when_the_template_says_so(site: StackSite, purge: bool) -> None:
+def test_objects_go_only_when_the_template_says_so(site: OrchestrationHarness, purge: bool) -> None:
     site.make(template_of(box=resource(KIND, name="full", PurgeOnDelete=purge)))
     assert held(site, "/full/a%0Ab%20%25", "PUT")[0] == 201
     assert site.delete() == ("DELETE_COMPLETE" if purge else "DELETE_FAILED")
@@ -86,7 +88,7 @@ def test_objects_go_only_when_the_template_says_so(site: StackSite, purge: bool)
     assert held(site, "/full")[0] == 404
 
 
-def test_a_container_that_somebody_removed_is_not_well(site: StackSite) -> None:
+def test_a_container_that_somebody_removed_is_not_well(site: OrchestrationHarness) -> None:
     for kind in (KIND, "AWS::S3::Bucket"):
         site.make(template_of({"name": {"get_resource": "box"}}, box=resource(kind)))
         held(site, f"/{site.told()['name']}", "DELETE")
@@ -106,12 +108,14 @@ def test_a_container_that_somebody_removed_is_not_well(site: StackSite) -> None:
         {"X-Container-Meta": {"stack-resource": "another"}},
     ],
 )
-def test_what_no_header_holds_is_refused(site: StackSite, properties: dict[str, object]) -> None:
+def test_what_no_header_holds_is_refused(
+    site: OrchestrationHarness, properties: dict[str, object]
+) -> None:
     body = {"stack_name": "one", "template": template_of(box=resource(KIND, **properties))}
     assert site.stack("POST", "/stacks", body).status == 400
 
 
-def test_a_bucket_is_a_container_with_a_name_for_s3(site: StackSite) -> None:
+def test_a_bucket_is_a_container_with_a_name_for_s3(site: OrchestrationHarness) -> None:
     closed = {"PublicAccessBlockConfiguration": {"BlockPublicAcls": True}}
     arn = {"get_attr": ["Logs_1", "Arn"]}
     bucket = resource("AWS::S3::Bucket", **closed)
@@ -133,7 +137,9 @@ def test_a_bucket_is_a_container_with_a_name_for_s3(site: StackSite) -> None:
         {"Tags": []},
     ],
 )
-def test_what_a_bucket_cannot_be_is_refused(site: StackSite, properties: dict[str, object]) -> None:
+def test_what_a_bucket_cannot_be_is_refused(
+    site: OrchestrationHarness, properties: dict[str, object]
+) -> None:
     body = {
         "stack_name": "one",
         "template": template_of(box=resource("AWS::S3::Bucket", **properties)),
@@ -141,7 +147,7 @@ def test_what_a_bucket_cannot_be_is_refused(site: StackSite, properties: dict[st
     assert site.stack("POST", "/stacks", body).status == 400
 
 
-def test_a_container_goes_with_its_mark_to_another_stack(site: StackSite) -> None:
+def test_a_container_goes_with_its_mark_to_another_stack(site: OrchestrationHarness) -> None:
     """Without it nobody can tell that a stack had made it: it is not taken, and stays."""
     site.make(template_of(box=resource(KIND, name="moved")))
     told = site.stack("DELETE", f"{site.path()}/abandon").body

@@ -8,7 +8,12 @@ from typing import Any
 import pytest
 
 from tests.support.compute_harness import Killed
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 
 def template(word: str) -> dict[str, Any]:
@@ -19,14 +24,14 @@ def template(word: str) -> dict[str, Any]:
     return template_of(group=group, net=net, last=for_test("net", value=word, update_replace=True))
 
 
-def counted(site: StackSite) -> tuple[int, int]:
+def counted(site: OrchestrationHarness) -> tuple[int, int]:
     """Volumes and networks that are there."""
     volumes = site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"]
     networks = site.call("GET", "/networks", prefix="/network/v2.0").body["networks"]
     return len(volumes), len(networks)
 
 
-def lives_through(site: StackSite, step: int) -> bool:
+def lives_through(site: OrchestrationHarness, step: int) -> bool:
     """Go on until the process dies after its `step`-th write, inside a transaction or after one; whether it has not."""
     site.steps.count, site.steps.die_at = 0, step
     try:
@@ -40,7 +45,7 @@ def lives_through(site: StackSite, step: int) -> bool:
 
 
 @pytest.mark.parametrize("first", range(1, 4))
-def test_a_stack_outlives_its_process(site: StackSite, first: int) -> None:
+def test_a_stack_outlives_its_process(site: OrchestrationHarness, first: int) -> None:
     """Made, changed and removed, with a death at every third write in each."""
     body = {"stack_name": "one", "template": template("a")}
     site.stack("POST", "/stacks", body)
@@ -60,7 +65,9 @@ def test_a_stack_outlives_its_process(site: StackSite, first: int) -> None:
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(3))
-def test_a_stack_of_200_resources_outlives_deaths_at_random(site: StackSite, seed: int) -> None:
+def test_a_stack_of_200_resources_outlives_deaths_at_random(
+    site: OrchestrationHarness, seed: int
+) -> None:
     """Volumes, networks and what stands on them; nothing is stuck, nothing is left."""
     random = Random(seed)
     bare = counted(site)

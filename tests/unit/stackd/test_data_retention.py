@@ -17,7 +17,7 @@ import pytest
 
 from tests.support.compute_harness import IMAGE, PROJECTS
 from tests.support.orchestration_harness import (
-    StackSite,
+    OrchestrationHarness,
     ask,
     for_test,
     resource,
@@ -96,7 +96,7 @@ class Generator:
 class Model:
     """The volumes that must still exist: their IDs by name. Each holds the start of its ID."""
 
-    def __init__(self, site: StackSite) -> None:
+    def __init__(self, site: OrchestrationHarness) -> None:
         self._site = site
         self._expected: dict[str, str] = {}
 
@@ -121,11 +121,11 @@ class Model:
         return sorted(volume["name"] for volume in volumes)
 
 
-def list_volumes(site: StackSite) -> list[dict[str, Any]]:
+def list_volumes(site: OrchestrationHarness) -> list[dict[str, Any]]:
     return list(site.call("GET", "/volumes/detail", prefix="/volume/v3").body["volumes"])
 
 
-def run_sequence(site: StackSite, seed: int, steps: int) -> None:
+def run_sequence(site: OrchestrationHarness, seed: int, steps: int) -> None:
     rng = random.Random(seed)
     generator, model = Generator(rng), Model(site)
     site.make(**generator.generate(with_faults=False).body)
@@ -163,7 +163,7 @@ def run_sequence(site: StackSite, seed: int, steps: int) -> None:
 
 
 @pytest.fixture
-def roomy_site(site: StackSite) -> Iterator[StackSite]:
+def roomy_site(site: OrchestrationHarness) -> Iterator[OrchestrationHarness]:
     """The site without a volume quota: failed updates accumulate retired volumes."""
     path = f"/volume/v3/os-quota-sets/{PROJECTS['demo']}"
     assert ask(site, "PUT", path, {"quota_set": {"volumes": -1}})["quota_set"]["volumes"] == -1
@@ -172,11 +172,13 @@ def roomy_site(site: StackSite) -> Iterator[StackSite]:
 
 
 @pytest.mark.parametrize("seed", range(2))
-def test_volumes_survive_random_operations(roomy_site: StackSite, seed: int) -> None:
+def test_volumes_survive_random_operations(roomy_site: OrchestrationHarness, seed: int) -> None:
     run_sequence(roomy_site, seed, steps=5)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("seed", range(100, 140))
-def test_volumes_survive_many_random_operations(roomy_site: StackSite, seed: int) -> None:
+def test_volumes_survive_many_random_operations(
+    roomy_site: OrchestrationHarness, seed: int
+) -> None:
     run_sequence(roomy_site, seed, steps=12)

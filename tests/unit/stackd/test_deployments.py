@@ -7,7 +7,7 @@ import re
 from typing import Any
 
 from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import StackSite, resource, template_of
+from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
 
 ADDRESS = re.compile(r"http://169\.254\.169\.254(/signal/[^\"\\ ]+)")
 
@@ -32,7 +32,7 @@ def template(**more: Any) -> dict[str, Any]:
 class Agent:
     """What runs in the guest: it knows its user data alone."""
 
-    def __init__(self, site: StackSite, server_id: str) -> None:
+    def __init__(self, site: OrchestrationHarness, server_id: str) -> None:
         self._site = site
         shown = site.show(server_id)["OS-EXT-SRV-ATTR:user_data"]
         text = base64.b64decode(shown).decode()
@@ -56,7 +56,7 @@ class Agent:
         assert reply.status == 200
 
 
-def begun(site: StackSite, made: dict[str, Any]) -> Agent:
+def begun(site: OrchestrationHarness, made: dict[str, Any]) -> Agent:
     """A stack whose server runs and has something to do."""
     site.stack("POST", "/stacks", {"stack_name": "one", "template": made})
     for _ in range(50):
@@ -69,7 +69,7 @@ def begun(site: StackSite, made: dict[str, Any]) -> Agent:
     return Agent(site, server_id)
 
 
-def test_a_stack_waits_for_what_its_server_does(site: StackSite) -> None:
+def test_a_stack_waits_for_what_its_server_does(site: OrchestrationHarness) -> None:
     """With its values; again when they change, and before it goes, if that is wanted."""
     always = {"actions": ["CREATE", "UPDATE", "DELETE"]}
     agent = begun(site, template(input_values={"word": "b", "more": "c"}, **always))
@@ -99,7 +99,7 @@ def test_a_stack_waits_for_what_its_server_does(site: StackSite) -> None:
     assert site.stack("GET", "/software_configs").body["software_configs"] == []
 
 
-def test_a_preview_knows_that_a_server_answers_anew(site: StackSite) -> None:
+def test_a_preview_knows_that_a_server_answers_anew(site: OrchestrationHarness) -> None:
     """What is made of its answer is not said to stay."""
 
     def made(word: str) -> dict[str, Any]:
@@ -114,7 +114,7 @@ def test_a_preview_knows_that_a_server_answers_anew(site: StackSite) -> None:
     assert [one["resource_name"] for one in told["resource_changes"]["replaced"]] == ["user"]
 
 
-def test_what_fails_in_a_server_fails_in_its_stack(site: StackSite) -> None:
+def test_what_fails_in_a_server_fails_in_its_stack(site: OrchestrationHarness) -> None:
     """With its exit status."""
     agent = begun(site, template())
     agent.answer(deploy_status_code=3, deploy_stderr="no tea")
@@ -124,7 +124,7 @@ def test_what_fails_in_a_server_fails_in_its_stack(site: StackSite) -> None:
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_a_component_is_given_to_its_server_for_what_it_has(site: StackSite) -> None:
+def test_a_component_is_given_to_its_server_for_what_it_has(site: OrchestrationHarness) -> None:
     """The hook there finds the configuration of what is done. Two for one thing are refused."""
 
     def made(*actions: str, **more: Any) -> dict[str, Any]:
@@ -145,7 +145,7 @@ def test_a_component_is_given_to_its_server_for_what_it_has(site: StackSite) -> 
     assert "one configuration" in str(site.stack("POST", "/stacks", twice).body)
 
 
-def test_structured_configurations_for_several_servers(site: StackSite) -> None:
+def test_structured_configurations_for_several_servers(site: OrchestrationHarness) -> None:
     """Values stand where the configuration asks for them; nobody waits for who is to give no signal."""
     config = {"greeting": {"get_input": "word"}, "list": [{"get_input": "none"}]}
     group = resource(
@@ -163,7 +163,9 @@ def test_structured_configurations_for_several_servers(site: StackSite) -> None:
         assert told["config"] == {"greeting": "hello", "list": [None]}
 
 
-def test_a_group_tells_by_name_also_the_outputs_that_nobody_has_given(site: StackSite) -> None:
+def test_a_group_tells_by_name_also_the_outputs_that_nobody_has_given(
+    site: OrchestrationHarness,
+) -> None:
     """Who goes through them finds an object, whether or not the servers have answered."""
     config = resource("OS::Heat::SoftwareConfig", config="true", outputs=[{"name": "result"}])
     group = resource(
@@ -176,7 +178,7 @@ def test_a_group_tells_by_name_also_the_outputs_that_nobody_has_given(site: Stac
     assert site.told() == {"all": {"a": None, "b": None}}
 
 
-def test_nobody_waits_for_a_deployment_whose_stack_has_failed(site: StackSite) -> None:
+def test_nobody_waits_for_a_deployment_whose_stack_has_failed(site: OrchestrationHarness) -> None:
     """It has failed, too. Until then the server's metadata have it, as its agent reads them."""
     begun(site, template())
     told = site.stack("GET", f"{site.path()}/resources/server/metadata").body["metadata"]

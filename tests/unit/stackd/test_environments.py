@@ -10,7 +10,12 @@ import pytest
 from stackd.fault import TemplateFault
 from stackd.template.definition import received
 from tests.support.compute_harness import IMAGE
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 
 def merged(kind: str, how: str, *values: Any, later: str = "") -> Any:
@@ -54,7 +59,7 @@ def test_strategies_that_cannot_be_followed() -> None:
         merged("string", "append", "a", "b")
 
 
-def test_a_template_is_validated_without_values(site: StackSite) -> None:
+def test_a_template_is_validated_without_values(site: OrchestrationHarness) -> None:
     """Whatever constraints they would have to keep, and wherever they stand; a value that is given keeps them."""
     word, size = {"get_param": "word"}, {"get_param": "size"}
     template = template_of(
@@ -86,7 +91,7 @@ def test_a_template_is_validated_without_values(site: StackSite) -> None:
     assert site.stack("POST", "/validate", {"template": amazon}).status == 200
 
 
-def test_a_resource_whose_condition_does_not_hold_is_null(site: StackSite) -> None:
+def test_a_resource_whose_condition_does_not_hold_is_null(site: OrchestrationHarness) -> None:
     asks = for_test(value={"list_join": ["-", ["a", {"get_resource": "off"}]]})
     told = {"all": [{"get_attr": ["asks", "output"]}, {"get_attr": ["off", "output"]}]}
     site.make(template_of(told, off=for_test() | {"condition": False}, asks=asks))
@@ -114,7 +119,9 @@ def constrained(kind: str, **more: Any) -> dict[str, Any]:
         ("trove.flavor", "", "small"),
     ],
 )
-def test_what_a_value_names_is_looked_up(site: StackSite, kind: str, good: str, bad: str) -> None:
+def test_what_a_value_names_is_looked_up(
+    site: OrchestrationHarness, kind: str, good: str, bad: str
+) -> None:
     """Before anything is made or changed."""
     body = {"stack_name": "one", "template": constrained(kind), "parameters": {"p": bad}}
     assert site.make(constrained(kind), parameters={"p": good})["stack_status"] == "CREATE_COMPLETE"
@@ -124,7 +131,7 @@ def test_what_a_value_names_is_looked_up(site: StackSite, kind: str, good: str, 
         assert kind in reply.body["error"]["message"]
 
 
-def test_a_default_is_looked_up_when_it_is_used(site: StackSite) -> None:
+def test_a_default_is_looked_up_when_it_is_used(site: OrchestrationHarness) -> None:
     """Not by a validation; also in a stack within. One that is hidden is not told."""
     inner = constrained("nova.flavor", default="secret-size", hidden=True)
     assert site.stack("POST", "/validate", {"template": inner}).status == 200
@@ -132,7 +139,7 @@ def test_a_default_is_looked_up_when_it_is_used(site: StackSite) -> None:
     assert stack["stack_status_reason"].endswith("it does not validate nova.flavor")
 
 
-def test_types_of_networks_have_their_older_names_too(site: StackSite) -> None:
+def test_types_of_networks_have_their_older_names_too(site: OrchestrationHarness) -> None:
     """What an environment says of the newer name holds for the older one."""
     template = template_of(net=resource("OS::Quantum::Net"), port=resource("OS::Quantum::Port"))
     registry = {"OS::Neutron::Port": "OS::Heat::None"}

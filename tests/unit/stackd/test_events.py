@@ -9,7 +9,13 @@ from typing import Any
 import pytest
 from heatclient.common.utils import EventLogContext
 
-from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    slow,
+    template_of,
+)
 
 FILES = {"in.yaml": json.dumps(template_of(leaf=slow(5)))}
 
@@ -19,7 +25,7 @@ def template(count: int) -> dict[str, Any]:
     return template_of(group=group, plain=for_test())
 
 
-def events(site: StackSite, query: str, path: str = "") -> list[dict[str, Any]]:
+def events(site: OrchestrationHarness, query: str, path: str = "") -> list[dict[str, Any]]:
     reply = site.stack("GET", f"{path or site.path()}/events?{query}")
     assert reply.status == 200, reply
     return list(reply.body["events"])
@@ -31,7 +37,7 @@ def link(event: dict[str, Any], rel: str) -> str:
     return "".join(f"/stacks/{one.partition('/stacks/')[2]}" for one in found)
 
 
-def test_one_list_has_so_many_levels(site: StackSite) -> None:
+def test_one_list_has_so_many_levels(site: OrchestrationHarness) -> None:
     """Each event leads to its own stack and to the one that was asked; no other stack's are among them."""
     site.make(template(2), files=FILES)
     site.make(template(1), "two", files=FILES)
@@ -48,7 +54,7 @@ def test_one_list_has_so_many_levels(site: StackSite) -> None:
 
 @pytest.mark.parametrize("order", ["", "sort_dir=desc", "sort_keys=resource_type"])
 @pytest.mark.parametrize("depth", [0, 2])
-def test_pages_are_the_whole_list(site: StackSite, order: str, depth: int) -> None:
+def test_pages_are_the_whole_list(site: OrchestrationHarness, order: str, depth: int) -> None:
     site.make(template(2), files=FILES)
     query = f"nested_depth={depth}&{order}"
     whole, paged = events(site, query), events(site, f"{query}&limit=4")
@@ -60,7 +66,7 @@ def test_pages_are_the_whole_list(site: StackSite, order: str, depth: int) -> No
     assert (whole == usual, whole == usual[::-1]) == (not order, "desc" in order)
 
 
-def test_who_follows_misses_nothing(site: StackSite) -> None:
+def test_who_follows_misses_nothing(site: OrchestrationHarness) -> None:
     """Also when his last event is not one of those that he asks for, is of a stack that has gone, or is forgotten."""
     site.make(template(1), files=FILES)
     before = events(site, "nested_depth=2")
@@ -75,12 +81,12 @@ def test_who_follows_misses_nothing(site: StackSite) -> None:
 
 
 @pytest.mark.parametrize("query", ["nested_depth=x", "nested_depth=-1", "limit=x", "sort_dir=up"])
-def test_what_means_nothing_is_refused(site: StackSite, query: str) -> None:
+def test_what_means_nothing_is_refused(site: OrchestrationHarness, query: str) -> None:
     site.make(template_of())
     assert site.stack("GET", f"{site.path()}/events?{query}").status == 400
 
 
-def test_heats_client_tells_the_whole_path(site: StackSite) -> None:
+def test_heats_client_tells_the_whole_path(site: OrchestrationHarness) -> None:
     site.make(template(2), files=FILES)
     log, told = EventLogContext(), events(site, "nested_depth=2")
     paths = [log.build_resource_name(SimpleNamespace(**one)) for one in told]

@@ -6,10 +6,15 @@ import base64
 from typing import Any
 
 from tests.support.compute_harness import IMAGE
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 
-def test_a_resource_may_have_the_name_of_a_parameter(site: StackSite) -> None:
+def test_a_resource_may_have_the_name_of_a_parameter(site: OrchestrationHarness) -> None:
     """Who asks for the resource still waits for it."""
     net = resource("OS::Neutron::Net", name={"get_param": "net"})
     asks = for_test(value={"get_resource": "net"})
@@ -22,7 +27,7 @@ def test_a_resource_may_have_the_name_of_a_parameter(site: StackSite) -> None:
     assert site.told() == {"id": net_id, "name": "inner"}
 
 
-def test_a_group_tells_a_part_of_what_each_member_does(site: StackSite) -> None:
+def test_a_group_tells_a_part_of_what_each_member_does(site: OrchestrationHarness) -> None:
     """In all forms that templates have for it; what stands for a random string is the string."""
     tells = for_test(attributes={"networks": {"inner": ["10.0.0.%index%"]}})
     sizes = {"min_size": 2, "max_size": 3, "desired_capacity": 2}
@@ -60,7 +65,7 @@ def test_a_group_tells_a_part_of_what_each_member_does(site: StackSite) -> None:
     }
 
 
-def test_members_of_a_group_go_for_good(site: StackSite) -> None:
+def test_members_of_a_group_go_for_good(site: OrchestrationHarness) -> None:
     """Told by name, or by what stands for them: their names are not used again."""
 
     def template(*names: Any, mode: str = "append") -> dict[str, Any]:
@@ -84,7 +89,7 @@ def test_members_of_a_group_go_for_good(site: StackSite) -> None:
     assert changed("0", mode="update") == ["1", "2"]
 
 
-def test_a_group_of_instances_is_as_large_as_its_template_says(site: StackSite) -> None:
+def test_a_group_of_instances_is_as_large_as_its_template_says(site: OrchestrationHarness) -> None:
     """Each is made by the launch configuration, and `cfn-init` in it finds that one's metadata."""
 
     def template(size: int) -> dict[str, Any]:
@@ -109,7 +114,7 @@ def test_a_group_of_instances_is_as_large_as_its_template_says(site: StackSite) 
     assert "#!/bin/sh\ncfn-init" in text
 
 
-def test_outputs_have_what_came_after_a_server(site: StackSite) -> None:
+def test_outputs_have_what_came_after_a_server(site: OrchestrationHarness) -> None:
     """Its outer address, which is given to its port when it runs already."""
     outer = {"name": "outer", "router:external": True}
     made = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
@@ -135,7 +140,7 @@ def test_outputs_have_what_came_after_a_server(site: StackSite) -> None:
     assert [one.rpartition(".")[0] for one in site.told()["all"]] == ["10.9.0", "192.0.2"]
 
 
-def test_subnets_have_addresses_of_a_pool(site: StackSite) -> None:
+def test_subnets_have_addresses_of_a_pool(site: OrchestrationHarness) -> None:
     """Which grows with its template; a pool for all projects is an administrator's."""
 
     def template(*prefixes: str, **more: Any) -> dict[str, Any]:
@@ -156,7 +161,7 @@ def test_subnets_have_addresses_of_a_pool(site: StackSite) -> None:
     assert "only an administrator" in stack["stack_status_reason"]
 
 
-def test_a_delay_takes_its_time(site: StackSite) -> None:
+def test_a_delay_takes_its_time(site: OrchestrationHarness) -> None:
     """When it is made, and not when it goes."""
     began_us = site.env.wall_us()
     site.make(template_of(delay=resource("OS::Heat::Delay", min_wait=100, max_jitter=10)))
@@ -166,7 +171,7 @@ def test_a_delay_takes_its_time(site: StackSite) -> None:
     assert site.seen_stack()["stack_status"] == "DELETE_COMPLETE"
 
 
-def test_each_update_waits_for_its_guests(site: StackSite) -> None:
+def test_each_update_waits_for_its_guests(site: OrchestrationHarness) -> None:
     """At another address than the one before, also when nothing else has changed."""
     handle = resource("OS::Heat::UpdateWaitConditionHandle")
     template = template_of({"where": {"get_resource": "handle"}}, handle=handle)
@@ -177,7 +182,9 @@ def test_each_update_waits_for_its_guests(site: StackSite) -> None:
     assert site.told()["where"] != before
 
 
-def test_an_instance_without_a_subnet_is_not_on_the_network_of_a_stack(site: StackSite) -> None:
+def test_an_instance_without_a_subnet_is_not_on_the_network_of_a_stack(
+    site: OrchestrationHarness,
+) -> None:
     """As in Amazon's default VPC: the Compute API alone would not know which of the two to take."""
     subnet = resource("OS::Neutron::Subnet", network={"get_resource": "net"}, cidr="10.9.0.0/24")
     server = resource("AWS::EC2::Instance", ImageId=IMAGE, InstanceType="f1")
@@ -189,7 +196,7 @@ def test_an_instance_without_a_subnet_is_not_on_the_network_of_a_stack(site: Sta
 
 
 def test_an_instance_without_a_subnet_says_between_which_networks_it_cannot_choose(
-    site: StackSite,
+    site: OrchestrationHarness,
 ) -> None:
     """In words that a template can follow: it has no place for the "Network ID" that the Compute API asks for."""
     net = resource("OS::Neutron::Net", name="other")

@@ -9,7 +9,7 @@ import pytest
 
 from stackd.fault import TemplateFault
 from stackd.template.yaql_client import PROCESS, Expressions
-from tests.support.orchestration_harness import StackSite, for_test, template_of
+from tests.support.orchestration_harness import OrchestrationHarness, for_test, template_of
 
 
 def yaql(expression: str, data: Any = None) -> dict[str, Any]:
@@ -17,7 +17,7 @@ def yaql(expression: str, data: Any = None) -> dict[str, Any]:
     return {"yaql": {"expression": expression, "data": data}}
 
 
-def test_expressions_in_properties_conditions_and_outputs(site: StackSite) -> None:
+def test_expressions_in_properties_conditions_and_outputs(site: OrchestrationHarness) -> None:
     """Also of what is known later; the library stays out of this process."""
     told = {"get_attr": ["a", "output"]}
     template = template_of(
@@ -32,7 +32,7 @@ def test_expressions_in_properties_conditions_and_outputs(site: StackSite) -> No
     assert "yaql" not in sys.modules
 
 
-def test_a_wrong_expression_is_refused_before_its_data_is_there(site: StackSite) -> None:
+def test_a_wrong_expression_is_refused_before_its_data_is_there(site: OrchestrationHarness) -> None:
     template = template_of(a=for_test(), b=for_test(value=yaql("$.data.(", {"get_resource": "a"})))
     reply = site.stack("POST", "/validate", {"template": template})
     assert "resources.b.properties.value.yaql: Bad expression" in reply.body["error"]["message"]
@@ -97,7 +97,7 @@ def test_texts_have_escapes() -> None:
 
 
 @pytest.mark.parametrize(("kind", "value"), [("string", "sekrit"), ("json", {"a": ["sekrit"]})])
-def test_a_failure_tells_no_hidden_value(site: StackSite, kind: str, value: Any) -> None:
+def test_a_failure_tells_no_hidden_value(site: OrchestrationHarness, kind: str, value: Any) -> None:
     """Nor a part of one: readers see why an output is not told."""
     word = {"get_param": ["word", "a", 0] if kind == "json" else "word"}
     template = template_of({"number": yaql("int($.data)", word)})

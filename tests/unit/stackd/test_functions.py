@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from stackd.fault import TemplateFault
-from stackd.template.definition import Design, Wanted
+from stackd.template.definition import ResolvedTemplate, StackDefinition
 from stackd.template.functions import UNKNOWN
 from stackd.template.yaql_client import Expressions
 
@@ -18,8 +18,8 @@ CASES = json.loads(Path(__file__).with_name("functions.json").read_text())
 
 def resolved(value: Any, version: str = "2018-08-31", **template: Any) -> Any:
     """A value in a template without anything else."""
-    design = Design(
-        Wanted({"heat_template_version": version, **template}),
+    design = ResolvedTemplate(
+        StackDefinition({"heat_template_version": version, **template}),
         {"OS::stack_name": "s"},
         evaluate=Expressions(),
     )
@@ -61,7 +61,7 @@ def test_many_small_values_are_bounded_together() -> None:
     for value in texts:
         with pytest.raises(TemplateFault, match="too much"):
             resolved(value, "2018-08-31")
-    design = Design(Wanted({"heat_template_version": "2018-08-31"}), {})
+    design = ResolvedTemplate(StackDefinition({"heat_template_version": "2018-08-31"}), {})
     joined = {"list_join": ["", ["a" * 50_000]]}
     with pytest.raises(TemplateFault, match="too much"):
         [design.value(joined, "here") for _ in range(100)]
@@ -105,6 +105,6 @@ def test_many_names_are_replaced_in_one_text() -> None:
 def test_amazons_language_selects_nothing_beyond_a_list(number: int) -> None:
     template = {"Resources": {"One": {"Type": "OS::Heat::None"}}}
     facts = {"OS::stack_name": "s", "OS::stack_id": "i", "OS::project_id": "p"}
-    design = Design(Wanted(template), facts, evaluate=Expressions())
+    design = ResolvedTemplate(StackDefinition(template), facts, evaluate=Expressions())
     with pytest.raises(TemplateFault, match="no value"):
         design.value({"Fn::Select": [number, ["a"]]}, "here")

@@ -8,7 +8,13 @@ from typing import Any
 import pytest
 
 from tests.support.compute_harness import IMAGE
-from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    slow,
+    template_of,
+)
 from tests.unit.stackd.test_restoration import cancel, volumes_of
 from tests.unit.stackd.test_snapshots import DISK, _disks, _words, _write
 
@@ -27,7 +33,7 @@ def version(number: int, is_within: bool, **more: Any) -> dict[str, Any]:
     return template_of(it=around(**held)) if is_within else template_of(**held)
 
 
-def begin(site: StackSite, template: Any) -> None:
+def begin(site: OrchestrationHarness, template: Any) -> None:
     """An update has come as far as it can without waiting."""
     assert site.stack("PUT", site.path(), {"template": template}).status == 202
     for _ in range(2):
@@ -37,7 +43,7 @@ def begin(site: StackSite, template: Any) -> None:
 
 @everywhere
 @pytest.mark.parametrize("last", [1, 2])
-def test_after_one_that_was_stopped(site: StackSite, is_within: bool, last: int) -> None:
+def test_after_one_that_was_stopped(site: OrchestrationHarness, is_within: bool, last: int) -> None:
     """Its volume has been in use since. The replaced volume stays until an update succeeds."""
     site.make(version(0, is_within))
     original = volumes_of(site)
@@ -50,7 +56,7 @@ def test_after_one_that_was_stopped(site: StackSite, is_within: bool, last: int)
 
 
 @everywhere
-def test_after_one_that_was_superseded(site: StackSite, is_within: bool) -> None:
+def test_after_one_that_was_superseded(site: OrchestrationHarness, is_within: bool) -> None:
     site.make(version(0, is_within), disable_rollback=False)
     held, disks = _write(site, "used"), _disks(site)
     begin(site, version(1, is_within, slow=slow(50)))
@@ -59,7 +65,7 @@ def test_after_one_that_was_superseded(site: StackSite, is_within: bool) -> None
     assert (_words(site), volumes_of(site)) == (held, disks)
 
 
-def test_a_stack_within_does_not_go_on_with_what_is_cancelled(site: StackSite) -> None:
+def test_a_stack_within_does_not_go_on_with_what_is_cancelled(site: OrchestrationHarness) -> None:
     """Also while its turn to go back has not come: it would remove its volume."""
     first = slow(50, action="update", value="a")
     site.make(template_of(first=first, it=around(disk=DISK) | {"depends_on": "first"}))
@@ -69,7 +75,9 @@ def test_a_stack_within_does_not_go_on_with_what_is_cancelled(site: StackSite) -
     assert (cancel(site, "cancel_update"), _words(site)) == ("ROLLBACK_COMPLETE", held)
 
 
-def test_rollback_restores_the_volume_of_a_completed_nested_stack(site: StackSite) -> None:
+def test_rollback_restores_the_volume_of_a_completed_nested_stack(
+    site: OrchestrationHarness,
+) -> None:
     site.make(version(0, is_within=True), disable_rollback=False)
     contents = _write(site, "used")
     disks, template = _disks(site), version(1, is_within=True)

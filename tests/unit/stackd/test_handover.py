@@ -5,10 +5,15 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 
-def test_a_stack_is_abandoned_and_adopted(site: StackSite) -> None:
+def test_a_stack_is_abandoned_and_adopted(site: OrchestrationHarness) -> None:
     """With what is in stacks within it; the new one can remove it all."""
     disk = resource("OS::Cinder::Volume", size=1)
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=disk)
@@ -35,7 +40,7 @@ def test_a_stack_is_abandoned_and_adopted(site: StackSite) -> None:
     assert held() == ([], [])
 
 
-def test_what_is_somebody_else_s_is_used_and_stays(site: StackSite) -> None:
+def test_what_is_somebody_else_s_is_used_and_stays(site: OrchestrationHarness) -> None:
     """By `external_id`: it tells what its type tells, and outlives the stack; one that is not there is a failure."""
     body = {"network": {"name": "theirs"}}
     made = site.call("POST", "/networks", body, prefix="/network/v2.0").body["network"]
@@ -49,7 +54,7 @@ def test_what_is_somebody_else_s_is_used_and_stays(site: StackSite) -> None:
     assert site.make(template_of(net=net), "two")["stack_status"] == "CREATE_FAILED"
 
 
-def test_nobody_adopts_what_is_not_theirs(site: StackSite) -> None:
+def test_nobody_adopts_what_is_not_theirs(site: OrchestrationHarness) -> None:
     """Its service does not show it, so it is not found; and it stays."""
     body = {"volume": {"size": 1}}
     made = site.call("POST", "/volumes", body, who="other", prefix="/volume/v3").body["volume"]
@@ -67,7 +72,7 @@ def test_nobody_adopts_what_is_not_theirs(site: StackSite) -> None:
     site.settle()
 
 
-def test_what_a_stack_has_made_is_not_given_away(site: StackSite) -> None:
+def test_what_a_stack_has_made_is_not_given_away(site: OrchestrationHarness) -> None:
     """It would be removed as what was replaced."""
     site.make(template_of(one=for_test()))
     outside = {**for_test(), "external_id": "somewhere"}

@@ -8,21 +8,28 @@ from typing import Any
 import pytest
 
 from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 from tests.unit.stackd.test_restoration import volumes_of
 from tests.unit.stackd.test_snapshots import DISK
 
 FILES = {"part.yaml": json.dumps(template_of(disk=DISK))}
 
 
-def adopt(site: StackSite, template: dict[str, Any], resources: dict[str, Any]) -> dict[str, Any]:
+def adopt(
+    site: OrchestrationHarness, template: dict[str, Any], resources: dict[str, Any]
+) -> dict[str, Any]:
     data = json.dumps({"template": template, "resources": resources})
     body = {"stack_name": "one", "files": FILES, "adopt_stack_data": data}
     assert site.stack("POST", "/stacks", body).status == 201
     return site.made()
 
 
-def test_nested_stack_is_adopted_from_heats_format(site: StackSite) -> None:
+def test_nested_stack_is_adopted_from_heats_format(site: OrchestrationHarness) -> None:
     body = {"volume": {"size": 1}}
     volume_id = site.call("POST", "/volumes", body, prefix="/volume/v3").body["volume"]["id"]
     site.settle()
@@ -43,14 +50,14 @@ def test_nested_stack_is_adopted_from_heats_format(site: StackSite) -> None:
     ],
 )
 def test_adoption_never_creates_a_missing_resource(
-    site: StackSite, definition: dict[str, Any], resources: dict[str, Any]
+    site: OrchestrationHarness, definition: dict[str, Any], resources: dict[str, Any]
 ) -> None:
     stack = adopt(site, template_of(it=definition), resources)
     assert (stack["stack_status"], volumes_of(site)) == ("ADOPT_FAILED", set())
 
 
 @pytest.mark.parametrize("body", [b"null", b""])
-def test_signal_without_data_scales_a_group(site: StackSite, body: bytes) -> None:
+def test_signal_without_data_scales_a_group(site: OrchestrationHarness, body: bytes) -> None:
     group = resource("OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=for_test())
     policy = resource(
         "OS::Heat::ScalingPolicy",
@@ -65,7 +72,7 @@ def test_signal_without_data_scales_a_group(site: StackSite, body: bytes) -> Non
     assert site.resources()["group"]["attributes"]["current_size"] == 2
 
 
-def test_patch_unsets_a_parameter_that_the_template_dropped(site: StackSite) -> None:
+def test_patch_unsets_a_parameter_that_the_template_dropped(site: OrchestrationHarness) -> None:
     def template(*names: str) -> dict[str, Any]:
         return {**template_of(), "parameters": {name: {"type": "string"} for name in names}}
 
@@ -77,7 +84,9 @@ def test_patch_unsets_a_parameter_that_the_template_dropped(site: StackSite) -> 
     assert (parameters["kept"], "dropped" in parameters) == ("a", False)
 
 
-def test_administrator_addresses_another_projects_stack_by_name_and_id(site: StackSite) -> None:
+def test_administrator_addresses_another_projects_stack_by_name_and_id(
+    site: OrchestrationHarness,
+) -> None:
     site.make(template_of(a=for_test()))
     assert site.stack("GET", site.path(), who="other").status == 404
     assert site.stack("GET", site.path(), who="admin").status == 200
@@ -87,7 +96,7 @@ def test_administrator_addresses_another_projects_stack_by_name_and_id(site: Sta
     assert not site.row()["wanted"]["admins"]  # Rights in another project are not lent.
 
 
-def test_restricted_resource_keeps_its_status(site: StackSite) -> None:
+def test_restricted_resource_keeps_its_status(site: OrchestrationHarness) -> None:
     guard = {"resource_registry": {"resources": {"a": {"restricted_actions": "replace"}}}}
     site.make(template_of(a=for_test()), environment=guard)
     stack = site.change(template_of(a=for_test(update_replace=True)), environment=guard)
@@ -95,7 +104,7 @@ def test_restricted_resource_keeps_its_status(site: StackSite) -> None:
     assert site.resources()["a"]["resource_status"] == "CREATE_COMPLETE"
 
 
-def test_nested_resources_name_their_parent(site: StackSite) -> None:
+def test_nested_resources_name_their_parent(site: OrchestrationHarness) -> None:
     request: dict[str, Any] = {
         "files": {"part.yaml": json.dumps(template_of(leaf=for_test()))},
         "environment": {"resource_registry": {"My::Old": "part.yaml", "My::New": "part.yaml"}},

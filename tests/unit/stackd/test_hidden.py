@@ -8,7 +8,12 @@ from typing import Any
 
 import pytest
 
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 SECRET = "s3cr3t-of-the-admin"
 HIDDEN = {"type": "string", "hidden": True}
@@ -17,7 +22,7 @@ URL = {"type": "string", "constraints": [{"allowed_pattern": "[^ ]*"}]}
 INNER = template_of(it=for_test(value={"get_param": "url"})) | {"parameters": {"url": URL}}
 
 
-def make(site: StackSite, it: Any, hidden: Any = SECRET, kind: str = "string") -> None:
+def make(site: OrchestrationHarness, it: Any, hidden: Any = SECRET, kind: str = "string") -> None:
     """An administrator's stack of one resource."""
     declared = {"parameters": {"user": OPEN, "secret": HIDDEN | {"type": kind}}}
     given = {"files": {"in.yaml": json.dumps(INNER)}, "parameters": {"secret": hidden}}
@@ -25,7 +30,7 @@ def make(site: StackSite, it: Any, hidden: Any = SECRET, kind: str = "string") -
     assert made["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_a_stack_within_does_not_quote_it_when_it_refuses(site: StackSite) -> None:
+def test_a_stack_within_does_not_quote_it_when_it_refuses(site: OrchestrationHarness) -> None:
     url = {"list_join": [":", [{"get_param": "user"}, {"get_param": "secret"}]]}
     make(site, resource("in.yaml", url=url))
     asked = {"parameters": {"user": "a b"}}
@@ -44,7 +49,7 @@ def test_a_stack_within_does_not_quote_it_when_it_refuses(site: StackSite) -> No
 
 
 @pytest.mark.parametrize("end", ["", "/preview"])
-def test_a_refused_change_does_not_quote_it(site: StackSite, end: str) -> None:
+def test_a_refused_change_does_not_quote_it(site: OrchestrationHarness, end: str) -> None:
     length = {"if": [{"equals": [{"get_param": "user"}, "x"]}, {"get_param": "secret"}, 5]}
     make(site, resource("OS::Heat::RandomString", length=length))
     refused = site.stack("PATCH", site.path() + end, {"parameters": {"user": "x"}})
@@ -59,7 +64,9 @@ def test_a_refused_change_does_not_quote_it(site: StackSite, end: str) -> None:
         ("comma_delimited_list", f"a,{SECRET}", 1),
     ],
 )
-def test_its_parts_are_hidden_as_well(site: StackSite, kind: str, value: Any, part: Any) -> None:
+def test_its_parts_are_hidden_as_well(
+    site: OrchestrationHarness, kind: str, value: Any, part: Any
+) -> None:
     make(site, resource("in.yaml", url={"get_param": ["secret", part]}), value, kind)
     inner = site.resources()["it"]["physical_resource_id"]
     for seen in (
@@ -69,20 +76,22 @@ def test_its_parts_are_hidden_as_well(site: StackSite, kind: str, value: Any, pa
         assert (seen.status, SECRET.encode() in seen.raw) == (200, False)
 
 
-def test_a_preview_keeps_its_form_whatever_is_hidden(site: StackSite) -> None:
+def test_a_preview_keeps_its_form_whatever_is_hidden(site: OrchestrationHarness) -> None:
     make(site, resource("in.yaml", url={"get_param": "user"}), "date")
     asked = {"parameters": {"user": "another"}}
     told = site.stack("PATCH", f"{site.path()}/preview?show_nested=1", asked).body
     assert [one["resource_name"] for one in told["resource_changes"]["updated"]] == ["it", "it"]
 
 
-def test_a_stack_that_has_gone_has_no_preview(site: StackSite) -> None:
+def test_a_stack_that_has_gone_has_no_preview(site: OrchestrationHarness) -> None:
     make(site, for_test())
     site.delete()
     assert site.stack("PATCH", f"{site.path()}/preview", {}).status == 404
 
 
-def all_that_is_read(site: StackSite, who: str, *, configs: bool = True) -> dict[str, str]:
+def all_that_is_read(
+    site: OrchestrationHarness, who: str, *, configs: bool = True
+) -> dict[str, str]:
     """Every answer about the project's stacks, by its question."""
     paths, found = ["/stacks?show_nested=1"], {}
     for stack in site.stack("GET", paths[0]).body["stacks"]:
@@ -109,11 +118,11 @@ def all_that_is_read(site: StackSite, who: str, *, configs: bool = True) -> dict
     return found
 
 
-def seen(site: StackSite, top: str, part: str) -> list[Any]:
+def seen(site: OrchestrationHarness, top: str, part: str) -> list[Any]:
     return list(site.stack("GET", f"{top}/{part}").body[part])
 
 
-def leaks(site: StackSite, who: str, *words: str, configs: bool = True) -> list[str]:
+def leaks(site: OrchestrationHarness, who: str, *words: str, configs: bool = True) -> list[str]:
     told = all_that_is_read(site, who, configs=configs)
     return [asked for asked, text in told.items() if any(one in text for one in words)]
 
@@ -146,7 +155,7 @@ def made_of(value: Any) -> dict[str, Any]:
 )
 @pytest.mark.parametrize("maker", ["demo", "demo:admin"])
 def test_nothing_that_is_made_of_it_is_read(
-    site: StackSite, maker: str, kind: str, given: Any, value: Any, word: str
+    site: OrchestrationHarness, maker: str, kind: str, given: Any, value: Any, word: str
 ) -> None:
     """By a reader; nor by a member in an administrator's stack."""
     template = template_of(**made_of(value)) | {"parameters": {"secret": HIDDEN | {"type": kind}}}
@@ -158,7 +167,9 @@ def test_nothing_that_is_made_of_it_is_read(
     assert word in str(site.stack("GET", f"{site.path()}/resources/value", who=maker).body)
 
 
-def test_defaults_and_what_only_a_stack_within_hides_are_not_read(site: StackSite) -> None:
+def test_defaults_and_what_only_a_stack_within_hides_are_not_read(
+    site: OrchestrationHarness,
+) -> None:
     declared = {"own": HIDDEN | {"default": "in-the-file"}, "lent": HIDDEN}
     both = {"list_join": ["", [{"get_param": "own"}, {"get_param": "lent"}]]}
     inner = template_of(it=for_test(value=both)) | {"parameters": declared}
@@ -171,7 +182,7 @@ def test_defaults_and_what_only_a_stack_within_hides_are_not_read(site: StackSit
     assert leaks(site, "demo:reader", SECRET, "in-the-file") == []
 
 
-def test_what_was_hidden_is_not_read_when_an_update_has_left_it(site: StackSite) -> None:
+def test_what_was_hidden_is_not_read_when_an_update_has_left_it(site: OrchestrationHarness) -> None:
     make(site, for_test(value={"get_param": "secret"}))
     for _ in range(2):
         failed = site.change(template_of(bad=for_test(fail=True), it=for_test("bad")))
@@ -179,7 +190,7 @@ def test_what_was_hidden_is_not_read_when_an_update_has_left_it(site: StackSite)
     assert leaks(site, "demo:reader", SECRET) == []
 
 
-def test_what_a_guest_says_of_it_is_not_read(site: StackSite) -> None:
+def test_what_a_guest_says_of_it_is_not_read(site: OrchestrationHarness) -> None:
     handle = resource("OS::Heat::WaitConditionHandle")
     wait = resource("OS::Heat::WaitCondition", handle={"get_resource": "handle"}, timeout=600)
     template = template_of(handle=handle, wait=wait) | {"parameters": {"secret": HIDDEN}}
@@ -192,7 +203,9 @@ def test_what_a_guest_says_of_it_is_not_read(site: StackSite) -> None:
     assert leaks(site, "demo:reader", SECRET) == []
 
 
-def test_a_reader_has_outputs_and_all_of_a_stack_that_hides_nothing(site: StackSite) -> None:
+def test_a_reader_has_outputs_and_all_of_a_stack_that_hides_nothing(
+    site: OrchestrationHarness,
+) -> None:
     """What a template within tells is for the one around it."""
     inner = json.dumps(INNER | {"outputs": {"url": {"value": {"get_param": "url"}}}})
     it = resource("in.yaml", url={"get_param": "secret"})
@@ -207,7 +220,7 @@ def test_a_reader_has_outputs_and_all_of_a_stack_that_hides_nothing(site: StackS
     assert told["resource"]["attributes"] == {"output": "open"}
 
 
-def test_a_preview_tells_a_member_no_part_of_it(site: StackSite) -> None:
+def test_a_preview_tells_a_member_no_part_of_it(site: OrchestrationHarness) -> None:
     make(
         site, resource("in.yaml", url={"str_split": [":", {"get_param": "secret"}, 1]}), "a:s3same"
     )
@@ -217,7 +230,9 @@ def test_a_preview_tells_a_member_no_part_of_it(site: StackSite) -> None:
     assert b"s3same" in site.stack("PATCH", path, asked, "demo:admin").raw
 
 
-def test_a_stack_within_lends_it_to_no_change_set_and_no_summary(site: StackSite) -> None:
+def test_a_stack_within_lends_it_to_no_change_set_and_no_summary(
+    site: OrchestrationHarness,
+) -> None:
     text = json.dumps(template_of() | {"parameters": {"url": OPEN}})
     own = {"str_replace": {"template": text, "params": {"somebody": {"get_param": "secret"}}}}
     make(site, resource("OS::Heat::Stack", template=own))
@@ -228,7 +243,9 @@ def test_a_stack_within_lends_it_to_no_change_set_and_no_summary(site: StackSite
     assert SECRET in str(site.aws("GetTemplateSummary", "demo:admin", **named))
 
 
-def test_a_member_gets_no_default_that_only_a_stack_within_hides(site: StackSite) -> None:
+def test_a_member_gets_no_default_that_only_a_stack_within_hides(
+    site: OrchestrationHarness,
+) -> None:
     it = for_test() | {"metadata": {"word": {"get_param": "lent"}}}
     files = {"in.yaml": json.dumps(template_of(it=it) | {"parameters": {"lent": HIDDEN}})}
     more: Any = {"files": files, "environment": {"parameter_defaults": {"lent": SECRET}}}
@@ -241,7 +258,7 @@ def test_a_member_gets_no_default_that_only_a_stack_within_hides(site: StackSite
     assert site.told() == {"told": "somebody"}
 
 
-def test_a_stack_that_was_let_go_withholds_what_it_did(site: StackSite) -> None:
+def test_a_stack_that_was_let_go_withholds_what_it_did(site: OrchestrationHarness) -> None:
     it = resource("in.yaml", url={"get_param": "secret"}) | {"deletion_policy": "Retain"}
     make(site, it, "q!z")
     site.delete(who="demo:admin")
@@ -253,7 +270,7 @@ def test_a_stack_that_was_let_go_withholds_what_it_did(site: StackSite) -> None:
     [("POST", "resources/it/signal", {}, "demo"), ("GET", "resources", None, "demo:reader")],
 )
 def test_it_is_looked_for_beside_the_thread_that_answers(
-    site: StackSite, method: str, end: str, body: Any, who: str
+    site: OrchestrationHarness, method: str, end: str, body: Any, who: str
 ) -> None:
     """That takes seconds for some, in which nobody else would be answered."""
     make(site, resource("OS::Heat::WaitConditionHandle"))

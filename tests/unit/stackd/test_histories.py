@@ -8,7 +8,12 @@ from typing import Any
 import pytest
 
 from tests.support.compute_harness import Killed
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 NAMES = ("a", "b", "c", "d")
 ACTIONS = ("cancel_update", "cancel_without_rollback", "suspend", "resume", "check")
@@ -34,7 +39,7 @@ def drawn(rng: random.Random) -> dict[str, Any]:
     return template_of(**found)
 
 
-def ask(site: StackSite, rng: random.Random) -> dict[str, Any] | None:
+def ask(site: OrchestrationHarness, rng: random.Random) -> dict[str, Any] | None:
     """Ask for anything; the template, if it is to be that from now on."""
     what = rng.random()
     if what < 0.4:
@@ -51,7 +56,7 @@ def ask(site: StackSite, rng: random.Random) -> dict[str, Any] | None:
     return None
 
 
-def go_on(site: StackSite, rng: random.Random) -> None:
+def go_on(site: OrchestrationHarness, rng: random.Random) -> None:
     """Some looks, in the middle of which the process may die."""
     site.steps.count, site.steps.die_at = 0, rng.choice([-1, rng.randint(1, 12)])
     try:
@@ -67,7 +72,7 @@ def go_on(site: StackSite, rng: random.Random) -> None:
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_a_stack_ends_as_it_was_asked_last(site: StackSite, seed: int) -> None:
+def test_a_stack_ends_as_it_was_asked_last(site: OrchestrationHarness, seed: int) -> None:
     """Complete with just what its template says, each with its value; or failed, and then it can be deleted."""
     rng = random.Random(seed)
     template = drawn(rng)

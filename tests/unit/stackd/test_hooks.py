@@ -7,15 +7,15 @@ from typing import Any
 
 import pytest
 
-from tests.support.orchestration_harness import StackSite, for_test, template_of
+from tests.support.orchestration_harness import OrchestrationHarness, for_test, template_of
 
 
-def clear(site: StackSite, path: str, hook: str) -> int:
+def clear(site: OrchestrationHarness, path: str, hook: str) -> int:
     """Say that a resource may go on; the answer's status."""
     return site.stack("POST", f"{path}/resources/a/signal", {"unset_hook": hook}).status
 
 
-def test_each_hook_is_waited_for(site: StackSite) -> None:
+def test_each_hook_is_waited_for(site: OrchestrationHarness) -> None:
     """Before a resource is made, changed and removed; the others go on."""
     hooks = ["pre-create", "pre-update", "pre-delete"]
     more: dict[str, Any] = {
@@ -45,7 +45,7 @@ def test_each_hook_is_waited_for(site: StackSite) -> None:
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
 
 
-def test_hooks_and_types_below_a_name_are_of_the_stack_within(site: StackSite) -> None:
+def test_hooks_and_types_below_a_name_are_of_the_stack_within(site: OrchestrationHarness) -> None:
     """Not of its namesakes elsewhere."""
     inner = json.dumps(template_of(a=for_test()))
     below = {"inner": {"a": {"hooks": "pre-create"}}}
@@ -60,7 +60,7 @@ def test_hooks_and_types_below_a_name_are_of_the_stack_within(site: StackSite) -
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_hooks_that_are_none_are_refused_by_name(site: StackSite) -> None:
+def test_hooks_that_are_none_are_refused_by_name(site: OrchestrationHarness) -> None:
     for odd in ({"hooks": "post-check"}, {"restricted_actions": "delete"}, {"x": {"hooks": "y"}}):
         environment = {"resource_registry": {"resources": {"a": odd}}}
         body = {"stack_name": "one", "template": template_of(a=for_test())}
@@ -72,7 +72,7 @@ def said(**words: Any) -> dict[str, Any]:
     return {"resource_registry": {"resources": {"a": words}}}
 
 
-def test_what_comes_after_a_resource_waits_for_its_hooks(site: StackSite) -> None:
+def test_what_comes_after_a_resource_waits_for_its_hooks(site: OrchestrationHarness) -> None:
     """When it has been made, changed and removed; not when nothing was done with it."""
 
     def body(value: str) -> dict[str, Any]:
@@ -101,7 +101,9 @@ def test_what_comes_after_a_resource_waits_for_its_hooks(site: StackSite) -> Non
 
 
 @pytest.mark.parametrize(("action", "other"), [("update", "replace"), ("replace", "update")])
-def test_a_restricted_action_is_not_done(site: StackSite, action: str, other: str) -> None:
+def test_a_restricted_action_is_not_done(
+    site: OrchestrationHarness, action: str, other: str
+) -> None:
     """As the preview says; the other one is."""
     site.make(template_of(a=for_test()), environment=said(restricted_actions=action))
     template = template_of(a=for_test(value="new", update_replace=action == "replace"))
@@ -114,7 +116,9 @@ def test_a_restricted_action_is_not_done(site: StackSite, action: str, other: st
     assert stack["stack_status"] == "UPDATE_COMPLETE"
 
 
-def test_a_hook_holds_a_removal_no_longer_than_its_stack_may_take(site: StackSite) -> None:
+def test_a_hook_holds_a_removal_no_longer_than_its_stack_may_take(
+    site: OrchestrationHarness,
+) -> None:
     site.make(template_of(a=for_test()), environment=said(hooks="pre-delete"), timeout_mins=1)
     try:
         assert site.delete() == "DELETE_FAILED"

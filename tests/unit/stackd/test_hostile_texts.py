@@ -8,7 +8,7 @@ import pytest
 
 from stackd.fault import TemplateFault
 from stackd.template.hot import loaded
-from tests.support.orchestration_harness import StackSite, resource, template_of
+from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
 
 
 def doubling(first: str, line: str, times: int) -> str:
@@ -41,14 +41,14 @@ def test_aliases_and_merges_as_people_write_them_are_read() -> None:
 
 @pytest.mark.parametrize("text", ["[NaN]", "[1e999]", '["\\ud800"]', "[" * 100 + "]" * 100])
 def test_nothing_is_selected_that_the_database_does_not_give_back(
-    site: StackSite, text: str
+    site: OrchestrationHarness, text: str
 ) -> None:
     it = resource("OS::Heat::None", value={"Fn::Select": [0, text]})
     template = template_of(it=it) | {"heat_template_version": "2013-05-23"}
     assert site.stack("POST", "/stacks", {"stack_name": "one", "template": template}).status == 400
 
 
-def test_merged_numbers_have_an_end(site: StackSite) -> None:
+def test_merged_numbers_have_an_end(site: OrchestrationHarness) -> None:
     text = "parameters: {n: 1.0e+308}\nparameter_merge_strategies: {n: merge}"
     template = template_of() | {"parameters": {"n": {"type": "number"}}}
     body: Any = {"files": {"a": text, "b": text}, "environment_files": ["a", "b"]}

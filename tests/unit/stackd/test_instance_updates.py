@@ -9,7 +9,13 @@ from typing import Any
 import pytest
 
 from tests.support.compute_harness import IMAGE
-from tests.support.orchestration_harness import StackSite, ask, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    ask,
+    for_test,
+    resource,
+    template_of,
+)
 from tests.unit.stackd.test_schemas import NETWORKS, ids
 
 
@@ -33,16 +39,16 @@ def in_vpc(**resources: Any) -> dict[str, Any]:
     )
 
 
-def groups_of(site: StackSite, server_id: str) -> list[str]:
+def groups_of(site: OrchestrationHarness, server_id: str) -> list[str]:
     return [group["name"] for group in site.show(server_id)["security_groups"]]
 
 
-def addresses_of(site: StackSite, server_id: str) -> list[str]:
+def addresses_of(site: OrchestrationHarness, server_id: str) -> list[str]:
     ports = ask(site, "GET", f"{NETWORKS}/ports?device_id={server_id}")["ports"]
     return [address["ip_address"] for port in ports for address in port["fixed_ips"]]
 
 
-def test_groups_user_data_tags_and_type_change_in_place(site: StackSite) -> None:
+def test_groups_user_data_tags_and_type_change_in_place(site: OrchestrationHarness) -> None:
     created = ids(site, site.make(in_vpc(vm=instance(SecurityGroupIds=[ref("ssh")]))))
     addresses = addresses_of(site, created["vm"])
     changed = instance(
@@ -66,7 +72,7 @@ def test_groups_user_data_tags_and_type_change_in_place(site: StackSite) -> None
     assert reply.status == 400  # Nova's public API has no such field.
 
 
-def test_a_volume_is_attached_and_moved_in_place(site: StackSite) -> None:
+def test_a_volume_is_attached_and_moved_in_place(site: OrchestrationHarness) -> None:
     def template(owner: str, device: str = "/dev/sdf") -> dict[str, Any]:
         volumes = {owner: [{"Device": device, "VolumeId": ref("data")}]}
         instances = {name: instance(Volumes=volumes.get(name)) for name in "ab"}
@@ -80,7 +86,7 @@ def test_a_volume_is_attached_and_moved_in_place(site: StackSite) -> None:
     assert site.stack("PUT", site.path(), {"template": template("a", "/dev/sdg")}).status == 400
 
 
-def test_interfaces_change_in_place(site: StackSite) -> None:
+def test_interfaces_change_in_place(site: OrchestrationHarness) -> None:
     created = ids(site, site.make(in_vpc(vm=instance())))
     addresses = addresses_of(site, created["vm"])
     interfaces = [{"SubnetId": ref("first"), "GroupSet": [ref("web")], "DeviceIndex": 0}]
@@ -93,7 +99,7 @@ def test_interfaces_change_in_place(site: StackSite) -> None:
     assert address.startswith("10.60.2.")
 
 
-def test_rollback_keeps_an_instance_that_released_its_address(site: StackSite) -> None:
+def test_rollback_keeps_an_instance_that_released_its_address(site: OrchestrationHarness) -> None:
     original = in_vpc(vm=instance(PrivateIpAddress="10.60.1.9"))
     created = ids(site, site.make(original, disable_rollback=False))
     replaced = instance(PrivateIpAddress="10.60.1.9", AvailabilityZone="nova")
@@ -115,14 +121,14 @@ def instance_group(user_data: str, size: int, *, rolling: bool = False) -> dict[
     return template_of(launch=configuration, group=group)
 
 
-def members(site: StackSite, type_name: str) -> set[str]:
+def members(site: OrchestrationHarness, type_name: str) -> set[str]:
     reply = site.stack("GET", f"{site.path()}/resources?nested_depth=3&type={type_name}")
     return {row["physical_resource_id"] for row in reply.body["resources"]}
 
 
 @pytest.mark.parametrize("is_mapped", [False, True])
 def test_launch_configuration_replaces_members_only_in_a_rolling_update(
-    site: StackSite, is_mapped: bool
+    site: OrchestrationHarness, is_mapped: bool
 ) -> None:
     """With a registry entry for AWS::EC2::Instance, the members are made from that template."""
     member = template_of(mark=resource("OS::Heat::RandomString", salt={"get_param": "UserData"}))

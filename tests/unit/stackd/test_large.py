@@ -5,7 +5,12 @@ from __future__ import annotations
 from typing import Any
 
 from stackd.engine import converge
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 GROUP = "OS::Heat::ResourceGroup"
 
@@ -17,16 +22,16 @@ def chain(value: str, count: int = 30) -> dict[str, Any]:
     return template_of(**{f"r{n}": one for n, one in enumerate(several)})
 
 
-def looks(site: StackSite) -> int:
+def looks(site: OrchestrationHarness) -> int:
     """How many it takes until the stack rests."""
     root, count = site.row()["id"], 0
-    while site.run(converge.advance(site.stackd, root)):
+    while site.run(converge.reconcile_stack_tree(site.stackd, root)):
         count += 1
     assert site.row()["status"] == "COMPLETE"
     return count
 
 
-def test_a_chain_is_not_read_once_for_each_link(site: StackSite) -> None:
+def test_a_chain_is_not_read_once_for_each_link(site: OrchestrationHarness) -> None:
     site.stack("POST", "/stacks", {"stack_name": "one", "template": chain("a")})
     assert looks(site) <= 2
     for method, path, body in (
@@ -39,7 +44,7 @@ def test_a_chain_is_not_read_once_for_each_link(site: StackSite) -> None:
         assert looks(site) <= 2
 
 
-def test_no_chain_goes_on_beside_what_has_failed(site: StackSite) -> None:
+def test_no_chain_goes_on_beside_what_has_failed(site: OrchestrationHarness) -> None:
     made = chain("a")
     made["resources"]["bad"] = for_test("r0", fail=True)
     assert site.make(made)["stack_status"] == "CREATE_FAILED"
@@ -47,7 +52,7 @@ def test_no_chain_goes_on_beside_what_has_failed(site: StackSite) -> None:
     assert not site.resources().get("r2", {}).get("physical_resource_id")
 
 
-def test_a_group_that_is_too_large_makes_nothing(site: StackSite) -> None:
+def test_a_group_that_is_too_large_makes_nothing(site: OrchestrationHarness) -> None:
     """It counts itself."""
     made = site.make(template_of(group=resource(GROUP, resource_def=for_test(), count=1000)))
     assert "Maximum resources per stack exceeded" in made["stack_status_reason"]
@@ -55,7 +60,7 @@ def test_a_group_that_is_too_large_makes_nothing(site: StackSite) -> None:
     assert len(listed) == 1
 
 
-def test_a_full_stack_can_be_changed(site: StackSite) -> None:
+def test_a_full_stack_can_be_changed(site: OrchestrationHarness) -> None:
     """What is replaced is there for a while beside what takes its place."""
 
     def made(value: str) -> dict[str, Any]:

@@ -9,17 +9,17 @@ import sqlalchemy as sa
 from core.sql import rows
 from stackd.db import stacks
 from stackd.purge import KEPT_US, forget
-from tests.support.orchestration_harness import StackSite, for_test, template_of
+from tests.support.orchestration_harness import OrchestrationHarness, for_test, template_of
 
 
-def names(site: StackSite, query: str, who: str = "demo") -> list[str]:
+def names(site: OrchestrationHarness, query: str, who: str = "demo") -> list[str]:
     """Names of the stacks in a list."""
     reply = site.stack("GET", f"/stacks?{query}", who=who)
     assert reply.status == 200, reply
     return [one["stack_name"] for one in reply.body["stacks"]]
 
 
-def test_pages_and_filters(site: StackSite) -> None:
+def test_pages_and_filters(site: OrchestrationHarness) -> None:
     """The newest first; what is asked of tags and states holds for the count, too."""
     for name, tags in (("a", "x"), ("b", "x,y"), ("c", "y")):
         site.env.advance(1)
@@ -37,7 +37,7 @@ def test_pages_and_filters(site: StackSite) -> None:
     assert site.stack("GET", "/stacks?marker=nobody").status == 400
 
 
-def test_lists_read_no_templates(site: StackSite) -> None:
+def test_lists_read_no_templates(site: OrchestrationHarness) -> None:
     """There may be hundreds, of megabytes each, and one thread answers everybody."""
     made = {"a": {"Type": "OS::Heat::None"}}
     exported = {"Value": "a", "Export": {"Name": "word"}}
@@ -65,7 +65,7 @@ def test_lists_read_no_templates(site: StackSite) -> None:
     site.delete("two")  # first who uses it
 
 
-def test_an_administrator_sees_the_stacks_of_all_projects(site: StackSite) -> None:
+def test_an_administrator_sees_the_stacks_of_all_projects(site: OrchestrationHarness) -> None:
     """And deletes one without having a role there: it goes with the rights of who keeps it."""
     site.make(template_of(one=for_test()))
     assert site.stack("GET", "/stacks?global_tenant=1", who="other").status == 403
@@ -85,7 +85,7 @@ def test_an_administrator_sees_the_stacks_of_all_projects(site: StackSite) -> No
     assert site.row()["user_id"] == row["user_id"]
 
 
-def test_an_administrator_removes_what_nobody_keeps_any_more(site: StackSite) -> None:
+def test_an_administrator_removes_what_nobody_keeps_any_more(site: OrchestrationHarness) -> None:
     """As after a project has been deleted."""
     site.make(template_of(one=for_test()))
     row = site.row()
@@ -95,7 +95,7 @@ def test_an_administrator_removes_what_nobody_keeps_any_more(site: StackSite) ->
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
 
 
-def test_deleted_stacks_are_forgotten_in_time(site: StackSite) -> None:
+def test_deleted_stacks_are_forgotten_in_time(site: OrchestrationHarness) -> None:
     """With their events; the last ones of a project stay for a month."""
     for name in ("a", "b", "c"):
         site.make(template_of(one=for_test()), name)
@@ -106,8 +106,8 @@ def test_deleted_stacks_are_forgotten_in_time(site: StackSite) -> None:
     async def after(**options: Any) -> list[str]:
         async with site.database.write() as db:
             await forget(db, **options)
-            left = await rows.rows(db, stacks.TABLE.select().order_by(stacks.TABLE.c.name))
-            events = {row["stack_id"] for row in await rows.rows(db, stacks.EVENTS.select())}
+            left = await rows.fetch_all(db, stacks.TABLE.select().order_by(stacks.TABLE.c.name))
+            events = {row["stack_id"] for row in await rows.fetch_all(db, stacks.EVENTS.select())}
         assert events == {row["id"] for row in left}
         return [row["name"] for row in left]
 
@@ -117,7 +117,7 @@ def test_deleted_stacks_are_forgotten_in_time(site: StackSite) -> None:
     assert site.run(after(now_us=now_us + 2 * KEPT_US)) == ["c"]
 
 
-def test_a_large_stack_is_remembered_by_its_name_and_events(site: StackSite) -> None:
+def test_a_large_stack_is_remembered_by_its_name_and_events(site: OrchestrationHarness) -> None:
     environment = {"parameter_defaults": {"much": "x" * 300_000}}
     site.make(template_of(one=for_test()), environment=environment)
     path = site.path()
@@ -128,7 +128,7 @@ def test_a_large_stack_is_remembered_by_its_name_and_events(site: StackSite) -> 
         assert (reply.status, len(str(reply.body)) < 10_000) == (200, True), part
 
 
-def test_a_deleted_stack_is_remembered_without_its_files(site: StackSite) -> None:
+def test_a_deleted_stack_is_remembered_without_its_files(site: OrchestrationHarness) -> None:
     """They may be megabytes, and a thousand deleted stacks are remembered; its template can still be read."""
     site.make(template_of(one=for_test(value={"get_file": "a"})), files={"a": "b"})
     site.change(template_of(one=for_test(value={"get_file": "a"})), files={"a": "c"})
@@ -138,7 +138,9 @@ def test_a_deleted_stack_is_remembered_without_its_files(site: StackSite) -> Non
     assert "one" in site.stack("GET", f"{site.path()}/template").body["resources"]
 
 
-def test_stacks_are_sorted_by_the_names_that_they_are_shown_with(site: StackSite) -> None:
+def test_stacks_are_sorted_by_the_names_that_they_are_shown_with(
+    site: OrchestrationHarness,
+) -> None:
     for name in "ab":
         site.env.advance(1)
         site.make(template_of(one=for_test()), name)
@@ -149,7 +151,7 @@ def test_stacks_are_sorted_by_the_names_that_they_are_shown_with(site: StackSite
         assert names(site, f"sort_keys={key}&sort_dir=asc") == ["b", "a"]
 
 
-def test_resources_and_events_are_filtered(site: StackSite) -> None:
+def test_resources_and_events_are_filtered(site: OrchestrationHarness) -> None:
     """Of several values for one field any will do; the filter comes before the limit."""
     site.make(template_of(a=for_test(), b=for_test("a"), c=for_test("b", fail=True)))
 
@@ -167,7 +169,7 @@ def test_resources_and_events_are_filtered(site: StackSite) -> None:
     assert found("events", "resource_action=DELETE") == []
 
 
-def test_a_stack_that_has_gone_is_looked_at_by_its_id(site: StackSite) -> None:
+def test_a_stack_that_has_gone_is_looked_at_by_its_id(site: OrchestrationHarness) -> None:
     """As `openstack stack list --deleted` tells it; by its own project alone."""
     made = site.make(template_of(one=for_test()))["id"]
     site.delete()
@@ -178,7 +180,7 @@ def test_a_stack_that_has_gone_is_looked_at_by_its_id(site: StackSite) -> None:
     assert site.stack("DELETE", f"/stacks/{made}").status == 404
 
 
-def test_types_are_found_by_a_pattern(site: StackSite) -> None:
+def test_types_are_found_by_a_pattern(site: OrchestrationHarness) -> None:
     def found(query: str) -> Any:
         return site.stack("GET", f"/resource_types?{query}").body.get("resource_types")
 
@@ -188,7 +190,9 @@ def test_types_are_found_by_a_pattern(site: StackSite) -> None:
     assert site.stack("GET", "/resource_types?name=(").status == 400
 
 
-def test_every_version_that_is_read_is_listed_with_its_functions(site: StackSite) -> None:
+def test_every_version_that_is_read_is_listed_with_its_functions(
+    site: OrchestrationHarness,
+) -> None:
     listed = site.stack("GET", "/template_versions").body["template_versions"]
     assert [one["type"] for one in listed] == ["hot"] * 11 + ["cfn"] * 2
     for one in listed:

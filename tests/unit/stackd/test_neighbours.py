@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from core.http.message import Request, Response
-from tests.support.orchestration_harness import StackSite, resource, template_of
+from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
 
 BODY = b'{"message": "come back later"}'
 
@@ -24,7 +24,9 @@ class Away:
         return Response(self._status, [("Content-Type", "application/json")], BODY)
 
 
-def test_a_service_that_is_away_for_half_an_hour_costs_half_an_hour(site: StackSite) -> None:
+def test_a_service_that_is_away_for_half_an_hour_costs_half_an_hour(
+    site: OrchestrationHarness,
+) -> None:
     """While a stack is made, and while it is removed."""
     real, away = site.apps["/volume"], Away("/volume", 503)
     asked: Any = {"template": template_of(disk=resource("OS::Cinder::Volume", size=1))}
@@ -43,7 +45,9 @@ def test_a_service_that_is_away_for_half_an_hour_costs_half_an_hour(site: StackS
 
 
 @pytest.mark.parametrize("status", [503, 409])
-def test_what_takes_too_long_fails_and_can_be_tried_again(site: StackSite, status: int) -> None:
+def test_what_takes_too_long_fails_and_can_be_tried_again(
+    site: OrchestrationHarness, status: int
+) -> None:
     """With the service's own words."""
     real = site.apps["/volume"]
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1)), timeout_mins=5)

@@ -8,10 +8,16 @@ from typing import Any
 import pytest
 
 from stackd.db import stacks
-from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    slow,
+    template_of,
+)
 
 
-def test_who_is_within_is_changed_by_who_is_around_it(site: StackSite) -> None:
+def test_who_is_within_is_changed_by_who_is_around_it(site: OrchestrationHarness) -> None:
     site.make(template_of(group=resource("OS::Heat::ResourceGroup", resource_def=for_test())))
     (link,) = [one for one in site.resources()["group"]["links"] if one["rel"] == "nested"]
     inner = link["href"].partition("/stacks/")[2]
@@ -21,7 +27,7 @@ def test_who_is_within_is_changed_by_who_is_around_it(site: StackSite) -> None:
     assert site.stack("GET", f"/stacks/{inner}").body["stack"]["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_members_of_a_group_tell_by_their_numbers(site: StackSite) -> None:
+def test_members_of_a_group_tell_by_their_numbers(site: OrchestrationHarness) -> None:
     """In both forms that templates have for it."""
     member = for_test(value="v%index%")
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=member)
@@ -34,7 +40,7 @@ def test_members_of_a_group_tell_by_their_numbers(site: StackSite) -> None:
     assert site.told() == {"one": "v1", "two": "v1", "all": ["v0", "v1"]}
 
 
-def test_a_resource_within_a_template_tells_who_is_around_it(site: StackSite) -> None:
+def test_a_resource_within_a_template_tells_who_is_around_it(site: OrchestrationHarness) -> None:
     """Although its template has no output for that."""
     inner = template_of(thing=for_test(attributes={"a": ["b"]}), more=for_test())
     outputs = {
@@ -49,7 +55,7 @@ def test_a_resource_within_a_template_tells_who_is_around_it(site: StackSite) ->
     assert told == {"part": "b", "same": ["b"]}
 
 
-def test_files_are_kept_once(site: StackSite) -> None:
+def test_files_are_kept_once(site: OrchestrationHarness) -> None:
     """However many stacks within read them."""
     text = "x" * 10_000
     inner = template_of({"text": {"get_attr": ["one", "output"]}}, one=for_test())
@@ -67,7 +73,7 @@ def test_files_are_kept_once(site: StackSite) -> None:
     assert sum(size > len(text) for size in site.run(sizes())) == 1
 
 
-def test_a_stack_within_has_as_long_as_who_is_around_it(site: StackSite) -> None:
+def test_a_stack_within_has_as_long_as_who_is_around_it(site: OrchestrationHarness) -> None:
     """Or as it says itself."""
     inner = json.dumps(template_of(one=slow(90)))
     usual = resource("OS::Heat::Stack", template=inner)
@@ -80,7 +86,7 @@ def test_a_stack_within_has_as_long_as_who_is_around_it(site: StackSite) -> None
     assert shown["stack_status_reason"].endswith("resources.inner: Create timed out")
 
 
-def test_groups_and_templates_within(site: StackSite) -> None:
+def test_groups_and_templates_within(site: OrchestrationHarness) -> None:
     """A group of a template's file, whose resources say their numbers; it shrinks, and goes with its stack."""
     inner = template_of(thing=for_test(value={"get_param": "name"}))
     inner["parameters"] = {"name": {"type": "string"}}
@@ -112,7 +118,7 @@ def test_groups_and_templates_within(site: StackSite) -> None:
     assert site.stack("GET", "/stacks?show_nested=1").body["stacks"] == []
 
 
-def test_a_stack_within_follows_its_template_s_file(site: StackSite) -> None:
+def test_a_stack_within_follows_its_template_s_file(site: OrchestrationHarness) -> None:
     """Although nothing of it is in the outer template."""
 
     def files(word: str) -> dict[str, str]:
@@ -133,7 +139,9 @@ def test_a_stack_within_follows_its_template_s_file(site: StackSite) -> None:
 
 
 @pytest.mark.parametrize("kind", ["ResourceGroup", "AutoScalingGroup"])
-def test_members_of_a_group_are_changed_a_few_at_a_time(site: StackSite, kind: str) -> None:
+def test_members_of_a_group_are_changed_a_few_at_a_time(
+    site: OrchestrationHarness, kind: str
+) -> None:
     """So that the others are in service meanwhile; they are made all at once."""
 
     def template(word: str) -> dict[str, Any]:
@@ -167,7 +175,7 @@ def test_members_of_a_group_are_changed_a_few_at_a_time(site: StackSite, kind: s
     assert words.count("b") == 4
 
 
-def test_an_output_that_cannot_be_told_says_why(site: StackSite) -> None:
+def test_an_output_that_cannot_be_told_says_why(site: OrchestrationHarness) -> None:
     """Also when it is that of a stack within."""
     inner = template_of(
         {"good": {"get_attr": ["one", "output"]}, "bad": {"get_param": "foo"}},
@@ -189,7 +197,7 @@ def test_an_output_that_cannot_be_told_says_why(site: StackSite) -> None:
     )
 
 
-def test_a_stack_within_is_of_this_region_and_right(site: StackSite) -> None:
+def test_a_stack_within_is_of_this_region_and_right(site: OrchestrationHarness) -> None:
     """Or the one around it is not begun."""
     inner = {"heat_template_version": "2013-05-23", "resources": {"one": for_test()}}
 
@@ -212,7 +220,7 @@ def test_a_stack_within_is_of_this_region_and_right(site: StackSite) -> None:
     )
 
 
-def test_a_stack_that_is_to_stay_is_its_users(site: StackSite) -> None:
+def test_a_stack_that_is_to_stay_is_its_users(site: OrchestrationHarness) -> None:
     """It is changed and deleted like any other, with all in it and the files that it needs."""
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def={"type": "inner.yaml"})
     files = {"inner.yaml": json.dumps(template_of(one=for_test(value={"get_file": "word"})))}
@@ -231,7 +239,7 @@ def test_a_stack_that_is_to_stay_is_its_users(site: StackSite) -> None:
     assert site.stack("GET", "/stacks?show_nested=1").body["stacks"] == []
 
 
-def test_a_preview_looks_into_the_stacks_that_are_changed(site: StackSite) -> None:
+def test_a_preview_looks_into_the_stacks_that_are_changed(site: OrchestrationHarness) -> None:
     """Who leaves a group, who comes, and what becomes of all in those that stay; nothing hidden is told."""
     word = {"get_param": "word"}
     inner = template_of(kept=for_test(), other=for_test(value=word, update_replace=True))

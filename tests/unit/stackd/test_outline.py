@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 from tests.support.compute_harness import PROJECTS
-from tests.support.orchestration_harness import StackSite, for_test, template_of
+from tests.support.orchestration_harness import OrchestrationHarness, for_test, template_of
 
 VERSION = "2018-08-31"
 
@@ -28,7 +28,7 @@ def outer(**resources: Any) -> dict[str, Any]:
     }
 
 
-def test_a_preview_has_what_is_within(site: StackSite) -> None:
+def test_a_preview_has_what_is_within(site: OrchestrationHarness) -> None:
     """Instead of a stack the list of its resources; each says whose it is and who needs it."""
     template = outer(
         one=for_test(),
@@ -53,7 +53,7 @@ def test_a_preview_has_what_is_within(site: StackSite) -> None:
     assert [member[0]["stack_name"] for member in group] == ["app-group-0", "app-group-1"]
 
 
-def test_a_validation_tells_parameters_and_what_they_have(site: StackSite) -> None:
+def test_a_validation_tells_parameters_and_what_they_have(site: OrchestrationHarness) -> None:
     size = {"get_param": "size"}
     template = outer(nested={"type": "inner.yaml", "properties": {"word": size}})
     template["parameter_groups"] = [{"label": "all", "parameters": ["size"]}]
@@ -71,7 +71,7 @@ def test_a_validation_tells_parameters_and_what_they_have(site: StackSite) -> No
     assert told["Environment"]["resource_registry"] == registry
 
 
-def test_a_parameter_that_is_none_is_named_with_its_place(site: StackSite) -> None:
+def test_a_parameter_that_is_none_is_named_with_its_place(site: OrchestrationHarness) -> None:
     template = outer(two=for_test(value={"get_param": "missing"}))
     reply = site.stack("POST", "/stacks/preview", {"stack_name": "app", "template": template})
     assert reply.status == 400
@@ -82,7 +82,7 @@ def test_a_parameter_that_is_none_is_named_with_its_place(site: StackSite) -> No
 
 
 def test_an_example_of_a_type_is_in_amazons_language_unless_asked_otherwise(
-    site: StackSite,
+    site: OrchestrationHarness,
 ) -> None:
     """It is valid as it is, also where a type has Amazon's words for its properties, and others inside."""
     told = site.stack("GET", "/resource_types/AWS::AutoScaling::AutoScalingGroup/template").body
@@ -94,7 +94,9 @@ def test_an_example_of_a_type_is_in_amazons_language_unless_asked_otherwise(
         assert site.stack("POST", "/validate", {"template": template}).status == 200
 
 
-def test_a_validation_looks_into_templates_that_are_given_too_much(site: StackSite) -> None:
+def test_a_validation_looks_into_templates_that_are_given_too_much(
+    site: OrchestrationHarness,
+) -> None:
     """By a template within, as Heat's does. What they do not know is refused by a creation."""
     middle = template_of(more={"type": "in.yaml", "properties": {"word": "y", "unknown": "z"}})
     files = {"middle.yaml": json.dumps(middle), "in.yaml": inner()}

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from stackd.fault import TemplateFault
-from stackd.template.definition import Design, Wanted
+from stackd.template.definition import ResolvedTemplate, StackDefinition
 from stackd.template.environment import Environment
 from stackd.template.languages import parsed
 from stackd.template.parameters import checked, converted
@@ -182,6 +182,6 @@ def test_amazons_limits_keep_fractions_and_hold_for_items(schema: Any, good: Any
 def test_an_empty_default_of_a_number_is_no_value() -> None:
     """As in Heat: the template is valid, and a stack of it needs one."""
     raw = {**HOT, "parameters": {"n": {"type": "number", "default": ""}}}
-    assert Design(Wanted(raw, Environment({"n": 1})), {}).parameters == {"n": 1}
+    assert ResolvedTemplate(StackDefinition(raw, Environment({"n": 1})), {}).parameters == {"n": 1}
     with pytest.raises(TemplateFault, match="was not provided"):
-        Design(Wanted(raw), {})
+        ResolvedTemplate(StackDefinition(raw), {})

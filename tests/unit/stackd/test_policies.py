@@ -8,12 +8,18 @@ from typing import Any
 import pytest
 
 from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import StackSite, ask, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    ask,
+    for_test,
+    resource,
+    template_of,
+)
 
 COPIED = {"deletion_policy": "Snapshot"}
 
 
-def test_a_copy_stays_of_what_goes(site: StackSite) -> None:
+def test_a_copy_stays_of_what_goes(site: OrchestrationHarness) -> None:
     """A backup of a volume that an update drops, an image of a server whose stack is deleted."""
     given = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
     server = resource("OS::Nova::Server", **given) | COPIED
@@ -32,7 +38,7 @@ def test_a_copy_stays_of_what_goes(site: StackSite) -> None:
     ask(site, "DELETE", f"/image/v2/images/{image['id']}")
 
 
-def test_without_its_copy_a_volume_stays(site: StackSite) -> None:
+def test_without_its_copy_a_volume_stays(site: OrchestrationHarness) -> None:
     """However often its stack is deleted; one that has gone by hand needs none."""
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1) | COPIED))
     path = f"/volume/v3/volumes/{site.resources()['disk']['physical_resource_id']}"
@@ -43,7 +49,7 @@ def test_without_its_copy_a_volume_stays(site: StackSite) -> None:
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_what_cannot_be_copied_is_refused(site: StackSite) -> None:
+def test_what_cannot_be_copied_is_refused(site: OrchestrationHarness) -> None:
     """An image has nothing of a volume that goes with its server."""
     disks = [{"volume_size": 1, "delete_on_termination": True}]
     server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, block_device_mapping_v2=disks)
@@ -52,7 +58,7 @@ def test_what_cannot_be_copied_is_refused(site: StackSite) -> None:
         assert "deletion policy not supported" in reply.body["error"]["message"]
 
 
-def test_a_stack_within_knows_the_resource_that_it_is(site: StackSite) -> None:
+def test_a_stack_within_knows_the_resource_that_it_is(site: OrchestrationHarness) -> None:
     """Whose policy, and all of whose properties, may be a parameter."""
     names = ("metadata", "deletion_policy")
     inner = template_of({name: {"resource_facade": name} for name in names})
@@ -73,7 +79,9 @@ def test_a_stack_within_knows_the_resource_that_it_is(site: StackSite) -> None:
     "rolling",
     [{"rolling_update": {"pause_time": 60}}, {"AutoScalingRollingUpdate": {"PauseTime": "PT1M"}}],
 )
-def test_a_group_pauses_between_its_members(site: StackSite, rolling: dict[str, Any]) -> None:
+def test_a_group_pauses_between_its_members(
+    site: OrchestrationHarness, rolling: dict[str, Any]
+) -> None:
     """When they are made and changed, and not when there are only more of them."""
 
     def template(value: str, count: int = 2) -> dict[str, Any]:
@@ -101,7 +109,9 @@ def test_a_group_pauses_between_its_members(site: StackSite, rolling: dict[str, 
 
 
 @pytest.mark.parametrize("policy", ["Snapshot", "Retain"])
-def test_a_failed_server_is_not_removed_for_its_port(site: StackSite, policy: str) -> None:
+def test_a_failed_server_is_not_removed_for_its_port(
+    site: OrchestrationHarness, policy: str
+) -> None:
     """Its successor waits until its user has seen to it."""
 
     def template(text: str) -> dict[str, Any]:

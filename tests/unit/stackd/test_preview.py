@@ -10,7 +10,12 @@ from typing import Any
 import pytest
 
 from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 NAMES = "abcdefg"
 UPDATES = 8
@@ -38,7 +43,7 @@ def template(random: Random) -> dict[str, Any]:
     return {"heat_template_version": "2018-08-31", "resources": resources}
 
 
-def seen(site: StackSite) -> dict[str, tuple[str, Any]]:
+def seen(site: OrchestrationHarness) -> dict[str, tuple[str, Any]]:
     """What stands for each resource, and what it tells."""
     held = site.resources()
     return {
@@ -49,7 +54,7 @@ def seen(site: StackSite) -> dict[str, tuple[str, Any]]:
 
 @pytest.mark.parametrize("seed", [1, pytest.param(2, marks=pytest.mark.long)])
 def test_an_update_does_what_was_said(tmp_path: Path, seed: int) -> None:
-    random, site = Random(seed), StackSite(tmp_path)
+    random, site = Random(seed), OrchestrationHarness(tmp_path)
     stack = site.make(template(random))["id"]
     for _ in range(UPDATES):
         body, before = {"template": template(random)}, seen(site)
@@ -76,7 +81,7 @@ def test_an_update_does_what_was_said(tmp_path: Path, seed: int) -> None:
     ],
 )
 def test_what_is_changed_in_place_may_replace_another(
-    site: StackSite, kind: str, given: dict[str, Any], name: str, attribute: str
+    site: OrchestrationHarness, kind: str, given: dict[str, Any], name: str, attribute: str
 ) -> None:
     """By what it tells afterwards; who only names it stays."""
 
@@ -96,7 +101,7 @@ def test_what_is_changed_in_place_may_replace_another(
     assert replaced == ["told"]
 
 
-def foretold(site: StackSite, made: dict[str, Any], **more: Any) -> dict[str, str]:
+def foretold(site: OrchestrationHarness, made: dict[str, Any], **more: Any) -> dict[str, str]:
     """What a preview says of each resource, once the update has shown that it replaces just those."""
     body, before = {"template": made, **more}, seen(site)
     reply = site.stack("PUT", f"{site.path()}/preview", body)
@@ -133,7 +138,7 @@ STACK, GROUP = "OS::Heat::Stack", "OS::Heat::ResourceGroup"
     ids=["group", "stack", "server"],
 )
 def test_what_is_told_only_after_a_change_may_replace_another(
-    site: StackSite, before: Any, after: Any, path: list[str]
+    site: OrchestrationHarness, before: Any, after: Any, path: list[str]
 ) -> None:
     told = resource(TEXT, options={"all": {"get_attr": ["first", *path]}})
     named = resource(TEXT, config={"get_resource": "first"})
@@ -142,7 +147,7 @@ def test_what_is_told_only_after_a_change_may_replace_another(
     assert said == {"first": "updated", "told": "replaced", "named": "unchanged"}
 
 
-def test_who_asks_for_what_stays_within_stays(site: StackSite) -> None:
+def test_who_asks_for_what_stays_within_stays(site: OrchestrationHarness) -> None:
     """Although all stacks within are changed when any file is."""
     told = {"OS::stack_id": {"get_resource": "inner"}, "word": {"get_attr": ["inner", "output"]}}
     asked = {
@@ -163,14 +168,14 @@ def test_who_asks_for_what_stays_within_stays(site: StackSite) -> None:
     assert {said[name] for name in asked} == {"replaced"}
 
 
-def test_an_output_that_is_new_within_may_be_needed_at_once(site: StackSite) -> None:
+def test_an_output_that_is_new_within_may_be_needed_at_once(site: OrchestrationHarness) -> None:
     site.make(template_of(first=resource("a.yaml")), files={"a.yaml": within()})
     user = resource("OS::Heat::Value", value={"get_attr": ["first", "word"]})
     made = template_of(first=resource("a.yaml"), user=user)
     assert foretold(site, made, files={"a.yaml": within(word="a")})["user"] == "added"
 
 
-def test_a_resource_within_may_be_asked_for_later(site: StackSite) -> None:
+def test_a_resource_within_may_be_asked_for_later(site: OrchestrationHarness) -> None:
     files = {"a.yaml": within()}
     site.make(template_of(first=resource("a.yaml")), files=files)
     user = resource("OS::Heat::Value", value={"get_attr": ["first", "resource.inner.output"]})
@@ -178,7 +183,7 @@ def test_a_resource_within_may_be_asked_for_later(site: StackSite) -> None:
     assert site.resources()["user"]["attributes"]["value"] == "x"
 
 
-def test_who_names_what_has_failed_of_a_change_stays(site: StackSite) -> None:
+def test_who_names_what_has_failed_of_a_change_stays(site: OrchestrationHarness) -> None:
     named = resource(TEXT, config={"get_resource": "first"})
     site.make(template_of(first=for_test(), named=named))
     site.change(template_of(first=for_test(fail=True), named=named))
@@ -186,13 +191,13 @@ def test_who_names_what_has_failed_of_a_change_stays(site: StackSite) -> None:
     assert said == {"first": "updated", "named": "unchanged"}
 
 
-def test_a_server_takes_the_place_of_another_type(site: StackSite) -> None:
+def test_a_server_takes_the_place_of_another_type(site: OrchestrationHarness) -> None:
     site.make(template_of(first=resource("OS::Heat::None")))
     made = template_of(first=resource("OS::Nova::Server", **SERVER))
     assert foretold(site, made) == {"first": "replaced"}
 
 
-def test_what_a_hook_holds_is_still_to_be_added(site: StackSite) -> None:
+def test_what_a_hook_holds_is_still_to_be_added(site: OrchestrationHarness) -> None:
     made = template_of(first=resource("OS::Nova::Server", **SERVER), second=for_test())
     hooks = {"resource_registry": {"resources": {"*": {"hooks": "pre-create"}}}}
     site.stack("POST", "/stacks", {"stack_name": "one", "template": made, "environment": hooks})
@@ -200,7 +205,7 @@ def test_what_a_hook_holds_is_still_to_be_added(site: StackSite) -> None:
     assert foretold(site, made) == {"first": "added", "second": "added"}
 
 
-def test_functions_that_were_not_too_much_are_not_in_an_update(site: StackSite) -> None:
+def test_functions_that_were_not_too_much_are_not_in_an_update(site: OrchestrationHarness) -> None:
     """Its template is worked out more than once."""
     large = resource("OS::Heat::None", text={"list_join": ["", [{"get_param": "text"}] * 12]})
     made = template_of(first=large) | {"parameters": {"text": {"type": "string"}}}
@@ -209,7 +214,7 @@ def test_functions_that_were_not_too_much_are_not_in_an_update(site: StackSite) 
     assert foretold(site, made, parameters=given) == {"first": "unchanged"}
 
 
-def test_a_preview_that_converges_sees_what_was_done_by_hand(site: StackSite) -> None:
+def test_a_preview_that_converges_sees_what_was_done_by_hand(site: OrchestrationHarness) -> None:
     """Also within. It changes nothing, and the update then does what it said."""
     net = resource("OS::Neutron::Net", name="n")
     made = template_of(

@@ -10,7 +10,13 @@ from typing import Any
 import pytest
 
 from tests.support.compute_harness import IMAGE, PROJECTS, Killed
-from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    slow,
+    template_of,
+)
 from tests.unit.stackd.test_snapshots import (
     DISK,
     SERVER,
@@ -43,7 +49,7 @@ def placed(place: str, more: Any = None, image: str = IMAGE, size: int = 1) -> d
     return {"template": template_of(**held, **(more or {})), "files": files}
 
 
-def used(site: StackSite, place: str) -> tuple[str, list[bytes], list[bytes]]:
+def used(site: OrchestrationHarness, place: str) -> tuple[str, list[bytes], list[bytes]]:
     """A stack, its snapshot, what its volumes held then, and what they hold now."""
     site.make(**placed(place))
     root_of(site, b"then")
@@ -52,25 +58,27 @@ def used(site: StackSite, place: str) -> tuple[str, list[bytes], list[bytes]]:
     return taken, then, _write(site, "late")
 
 
-def volumes_of(site: StackSite) -> set[str]:
+def volumes_of(site: OrchestrationHarness) -> set[str]:
     """All of the project."""
     return {one["id"] for one in site.call("GET", "/volumes", prefix="/volume/v3").body["volumes"]}
 
 
-def root_of(site: StackSite, data: bytes = b"") -> bytes:
+def root_of(site: OrchestrationHarness, data: bytes = b"") -> bytes:
     """What the server's own disk begins with, before this is written there."""
     (root,) = (one for name, one in site.volumes.held.items() if name not in volumes_of(site))
     return _exchange(site, root.contents_id, data)
 
 
-def server_of(site: StackSite) -> tuple[str, str, int]:
+def server_of(site: OrchestrationHarness) -> tuple[str, str, int]:
     """Its id, its image, and how often it was rebuilt."""
     (name,) = (one["physical_resource_id"] for one in _within(site, SERVER))
     done = site.call("GET", f"/servers/{name}/os-instance-actions").body["instanceActions"]
     return name, site.show(name)["image"]["id"], [one["action"] for one in done].count("rebuild")
 
 
-def updated(site: StackSite, method: str, body: Any, status: str = "UPDATE_COMPLETE") -> set[str]:
+def updated(
+    site: OrchestrationHarness, method: str, body: Any, status: str = "UPDATE_COMPLETE"
+) -> set[str]:
     """Have it updated; names of the volumes that its preview has said would be replaced, and of servers that get an image."""
     told = site.stack(method, f"{site.path()}/preview?show_nested=1", body).body["resource_changes"]
     assert site.stack(method, site.path(), body).status == 202
@@ -80,17 +88,17 @@ def updated(site: StackSite, method: str, body: Any, status: str = "UPDATE_COMPL
     return {one["resource_name"] for one in told["replaced"] + rebuilt}
 
 
-def forget(site: StackSite, taken: str) -> None:
+def forget(site: OrchestrationHarness, taken: str) -> None:
     assert site.stack("DELETE", f"{site.path()}/snapshots/{taken}").status == 204
     site.settle()
 
 
-def begin(site: StackSite, taken: str) -> None:
+def begin(site: OrchestrationHarness, taken: str) -> None:
     assert site.stack("POST", f"{site.path()}/snapshots/{taken}/restore").status == 202
 
 
 @contextlib.contextmanager
-def room_for(site: StackSite, volumes: int) -> Iterator[None]:
+def room_for(site: OrchestrationHarness, volumes: int) -> Iterator[None]:
     def allow(number: int) -> None:
         path, body = f"/os-quota-sets/{PROJECTS['demo']}", {"quota_set": {"volumes": number}}
         assert site.call("PUT", path, body, who="admin", prefix="/volume/v3").status == 200
@@ -102,7 +110,7 @@ def room_for(site: StackSite, volumes: int) -> Iterator[None]:
         allow(10)
 
 
-def fail(site: StackSite, taken: str, volumes: int) -> None:
+def fail(site: OrchestrationHarness, taken: str, volumes: int) -> None:
     """A restoration that finds room for so many volumes."""
     with room_for(site, volumes):
         begin(site, taken)
@@ -110,7 +118,7 @@ def fail(site: StackSite, taken: str, volumes: int) -> None:
 
 
 @places
-def test_it_brings_the_bytes_back_each_time(site: StackSite, place: str) -> None:
+def test_it_brings_the_bytes_back_each_time(site: OrchestrationHarness, place: str) -> None:
     taken, then, _ = used(site, place)
     name = server_of(site)[0]
     for count in (1, 2):
@@ -125,7 +133,9 @@ def test_it_brings_the_bytes_back_each_time(site: StackSite, place: str) -> None
 
 @places
 @pytest.mark.parametrize("has_gone", [False, True])
-def test_updates_leave_alone_what_was_restored(site: StackSite, place: str, has_gone: bool) -> None:
+def test_updates_leave_alone_what_was_restored(
+    site: OrchestrationHarness, place: str, has_gone: bool
+) -> None:
     taken, _, _ = used(site, place)
     _restore(site, taken)
     before = _write(site, "since"), _disks(site), server_of(site)
@@ -144,7 +154,7 @@ def test_updates_leave_alone_what_was_restored(site: StackSite, place: str, has_
 
 
 @places
-def test_a_real_change_is_what_it_always_is(site: StackSite, place: str) -> None:
+def test_a_real_change_is_what_it_always_is(site: OrchestrationHarness, place: str) -> None:
     if OTHER not in site.images.held:
         site.images.add(OTHER)
     taken, then, _ = used(site, place)
@@ -156,7 +166,7 @@ def test_a_real_change_is_what_it_always_is(site: StackSite, place: str) -> None
 
 
 @places
-def test_a_restored_stack_has_snapshots(site: StackSite, place: str) -> None:
+def test_a_restored_stack_has_snapshots(site: OrchestrationHarness, place: str) -> None:
     first, then, _ = used(site, place)
     _restore(site, first)
     since, second = _write(site, "since"), _taken(site, "second")
@@ -169,7 +179,9 @@ def test_a_restored_stack_has_snapshots(site: StackSite, place: str) -> None:
 
 @places
 @pytest.mark.parametrize("is_repeated", [False, True])
-def test_one_that_has_failed_is_finished(site: StackSite, place: str, is_repeated: bool) -> None:
+def test_one_that_has_failed_is_finished(
+    site: OrchestrationHarness, place: str, is_repeated: bool
+) -> None:
     taken, then, _ = used(site, place)
     fail(site, taken, 3)
     if is_repeated:
@@ -182,7 +194,7 @@ def test_one_that_has_failed_is_finished(site: StackSite, place: str, is_repeate
 
 @places
 def test_another_update_overwrites_nothing_for_one_that_has_failed(
-    site: StackSite, place: str
+    site: OrchestrationHarness, place: str
 ) -> None:
     taken, _, late = used(site, place)
     fail(site, taken, 2)
@@ -193,7 +205,7 @@ def test_another_update_overwrites_nothing_for_one_that_has_failed(
 
 @places
 def test_what_is_missing_after_one_that_has_failed_is_not_empty(
-    site: StackSite, place: str
+    site: OrchestrationHarness, place: str
 ) -> None:
     """Whatever else the update changes; but another image is another image."""
     if OTHER not in site.images.held:
@@ -206,7 +218,7 @@ def test_what_is_missing_after_one_that_has_failed_is_not_empty(
     assert [one["attributes"]["size"] for one in _within(site, DISK)] == [2, 2]
 
 
-def test_a_member_whose_turn_had_not_come_is_made_of_its_backup(site: StackSite) -> None:
+def test_a_member_whose_turn_had_not_come_is_made_of_its_backup(site: OrchestrationHarness) -> None:
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=DISK)
     site.make(template_of(group=group | {"update_policy": {"batch_create": {}}}))
     then, taken = _write(site, "then"), _taken(site, "first")
@@ -217,7 +229,7 @@ def test_a_member_whose_turn_had_not_come_is_made_of_its_backup(site: StackSite)
 
 
 @places
-def test_one_that_has_failed_goes_with_its_snapshot(site: StackSite, place: str) -> None:
+def test_one_that_has_failed_goes_with_its_snapshot(site: OrchestrationHarness, place: str) -> None:
     """A volume that has not come to be takes nobody's place then."""
     taken, _, late = used(site, place)
     disks = _disks(site)
@@ -234,7 +246,7 @@ def test_one_that_has_failed_goes_with_its_snapshot(site: StackSite, place: str)
 
 
 @places
-def test_it_outlives_its_process(site: StackSite, place: str) -> None:
+def test_it_outlives_its_process(site: OrchestrationHarness, place: str) -> None:
     taken, then, _ = used(site, place)
     begin(site, taken)
     deaths = 0
@@ -251,13 +263,13 @@ def test_it_outlives_its_process(site: StackSite, place: str) -> None:
     assert (_words(site), server_of(site)[2], len(volumes_of(site))) == (then, 1, 2)
 
 
-def cancel(site: StackSite, how: str) -> str:
+def cancel(site: OrchestrationHarness, how: str) -> str:
     """Its status in the end."""
     assert site.stack("POST", f"{site.path()}/actions", {how: None}).status == 200
     return str(site.made()["stack_status"])
 
 
-def half(site: StackSite, taken: str) -> None:
+def half(site: OrchestrationHarness, taken: str) -> None:
     """A restoration has made the first volume, and begun with the second."""
     begin(site, taken)
     site.look()
@@ -267,7 +279,7 @@ def half(site: StackSite, taken: str) -> None:
 
 
 @places
-def test_one_that_is_cancelled_goes_back(site: StackSite, place: str) -> None:
+def test_one_that_is_cancelled_goes_back(site: OrchestrationHarness, place: str) -> None:
     taken, _, late = used(site, place)
     disks = _disks(site)
     half(site, taken)
@@ -277,7 +289,7 @@ def test_one_that_is_cancelled_goes_back(site: StackSite, place: str) -> None:
 
 
 @places
-def test_one_that_is_stopped_can_be_finished(site: StackSite, place: str) -> None:
+def test_one_that_is_stopped_can_be_finished(site: OrchestrationHarness, place: str) -> None:
     taken, then, _ = used(site, place)
     half(site, taken)
     assert cancel(site, "cancel_without_rollback") == "RESTORE_FAILED"
@@ -285,7 +297,7 @@ def test_one_that_is_stopped_can_be_finished(site: StackSite, place: str) -> Non
     assert (_words(site), root_of(site), len(volumes_of(site))) == (then, b"then", 2)
 
 
-def test_a_group_keeps_its_members_when_one_is_cancelled(site: StackSite) -> None:
+def test_a_group_keeps_its_members_when_one_is_cancelled(site: OrchestrationHarness) -> None:
     """Nor does an alarm go on with one that was stopped."""
     group = resource("OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=DISK)
     given: Any = {"auto_scaling_group_id": {"get_resource": "group"}, "scaling_adjustment": 1}
@@ -307,7 +319,7 @@ def test_a_group_keeps_its_members_when_one_is_cancelled(site: StackSite) -> Non
 
 @places
 @pytest.mark.parametrize("how", ["cancel_update", "cancel_without_rollback"])
-def test_a_snapshot_can_be_cancelled(site: StackSite, place: str, how: str) -> None:
+def test_a_snapshot_can_be_cancelled(site: OrchestrationHarness, place: str, how: str) -> None:
     """It goes with what it has made, and the next one asks all."""
     site.make(**placed(place, {"slow": slow(50, action="snapshot")}))
     made = site.stack("POST", f"{site.path()}/snapshots", {}).body["id"]
@@ -323,7 +335,7 @@ def test_a_snapshot_can_be_cancelled(site: StackSite, place: str, how: str) -> N
 @pytest.mark.parametrize("is_within", [False, True])
 @pytest.mark.parametrize("looks", range(1, 4))
 def test_a_server_has_its_volume_again_when_one_is_cancelled(
-    site: StackSite, is_within: bool, looks: int
+    site: OrchestrationHarness, is_within: bool, looks: int
 ) -> None:
     ends: Any = {"instance_uuid": {"get_resource": "server"}, "volume_id": {"get_resource": "a"}}
     plug = resource("OS::Cinder::VolumeAttachment", **ends)
@@ -343,7 +355,7 @@ def test_a_server_has_its_volume_again_when_one_is_cancelled(
 
 @pytest.mark.parametrize("is_cancelled", [False, True])
 def test_any_update_that_goes_back_gives_a_volume_within_back(
-    site: StackSite, is_cancelled: bool
+    site: OrchestrationHarness, is_cancelled: bool
 ) -> None:
     def around(**resources: Any) -> dict[str, Any]:
         text = json.dumps(template_of(**resources))

@@ -8,7 +8,7 @@ import pytest
 
 from tests.support.compute_harness import IMAGE
 from tests.support.orchestration_harness import (
-    StackSite,
+    OrchestrationHarness,
     ask,
     for_test,
     resource,
@@ -30,7 +30,9 @@ def failing(template: dict[str, Any]) -> dict[str, Any]:
     return {**template, "resources": {**resources, "bad": for_test(list(resources), fail=True)}}
 
 
-def fail_and_return(site: StackSite, original: Any, changed: Any, *, rolls_back: bool) -> None:
+def fail_and_return(
+    site: OrchestrationHarness, original: Any, changed: Any, *, rolls_back: bool
+) -> None:
     stack = site.change(failing(changed), disable_rollback=not rolls_back)
     assert stack["stack_status"] == ("ROLLBACK_COMPLETE" if rolls_back else "UPDATE_FAILED")
     assert site.change(original)["stack_status"] == "UPDATE_COMPLETE"
@@ -39,7 +41,7 @@ def fail_and_return(site: StackSite, original: Any, changed: Any, *, rolls_back:
 @pytest.mark.parametrize("rolls_back", [False, True])
 @pytest.mark.parametrize("policies", [("REPLACE", "IGNORE"), ("IGNORE", "REPLACE")])
 def test_server_survives_a_changed_user_data_policy(
-    site: StackSite, policies: tuple[str, str], rolls_back: bool
+    site: OrchestrationHarness, policies: tuple[str, str], rolls_back: bool
 ) -> None:
     original, changed = (
         template_of(vm=server(user_data=policy, user_data_update_policy=policy))
@@ -53,7 +55,7 @@ def test_server_survives_a_changed_user_data_policy(
 @pytest.mark.parametrize("rolls_back", [False, True])
 @pytest.mark.parametrize("is_rolling", [False, True])
 def test_members_survive_a_changed_rolling_update_policy(
-    site: StackSite, is_rolling: bool, rolls_back: bool
+    site: OrchestrationHarness, is_rolling: bool, rolls_back: bool
 ) -> None:
     original = instance_group("a", 1, rolling=is_rolling)
     site.make(original)
@@ -63,7 +65,7 @@ def test_members_survive_a_changed_rolling_update_policy(
     assert members(site, MEMBER) == created
 
 
-def test_rollback_to_a_name_that_no_longer_identifies_the_image(site: StackSite) -> None:
+def test_rollback_to_a_name_that_no_longer_identifies_the_image(site: OrchestrationHarness) -> None:
     def template(image: str) -> dict[str, Any]:
         return template_of(disk=resource(DISK["type"], size=1, image=image))
 
@@ -78,7 +80,9 @@ def test_rollback_to_a_name_that_no_longer_identifies_the_image(site: StackSite)
 
 
 @everywhere
-def test_rollback_does_not_finish_a_cancelled_deletion(site: StackSite, is_within: bool) -> None:
+def test_rollback_does_not_finish_a_cancelled_deletion(
+    site: OrchestrationHarness, is_within: bool
+) -> None:
     original = version(0, is_within)
     site.make(original)
     contents, volumes = _write(site, "used"), volumes_of(site)
@@ -88,7 +92,7 @@ def test_rollback_does_not_finish_a_cancelled_deletion(site: StackSite, is_withi
     assert (_words(site), volumes_of(site)) == (contents, volumes)
 
 
-def test_scaling_does_not_resume_a_cancelled_update(site: StackSite) -> None:
+def test_scaling_does_not_resume_a_cancelled_update(site: OrchestrationHarness) -> None:
     scaling = {
         "group": resource(
             "OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=for_test()
@@ -109,7 +113,9 @@ def test_scaling_does_not_resume_a_cancelled_update(site: StackSite) -> None:
 
 
 @pytest.mark.parametrize("hook", ["pre-delete", "post-delete"])
-def test_hook_of_a_dropped_nested_resource_can_be_cleared(site: StackSite, hook: str) -> None:
+def test_hook_of_a_dropped_nested_resource_can_be_cleared(
+    site: OrchestrationHarness, hook: str
+) -> None:
     environment = {"resource_registry": {"resources": {"it": {"old": {"hooks": hook}}}}}
     nested_id = ids(site, site.make(template_of(it=around(old=for_test()))))["it"]
     body = {"template": template_of(it=around()), "environment": environment}
@@ -123,7 +129,9 @@ def test_hook_of_a_dropped_nested_resource_can_be_cleared(site: StackSite, hook:
     assert site.made()["stack_status"] == "UPDATE_COMPLETE"
 
 
-def test_a_rollback_does_not_replace_a_server_that_was_resized_in_place(site: StackSite) -> None:
+def test_a_rollback_does_not_replace_a_server_that_was_resized_in_place(
+    site: OrchestrationHarness,
+) -> None:
     """The disk has grown, so the rollback fails. It must not fall back to a replacement."""
     original = template_of(vm=server(flavor="f1", flavor_update_policy="REPLACE"))
     before = ids(site, site.make(original, disable_rollback=False))

@@ -13,7 +13,7 @@ from core.auth.identity import Identity
 from core.auth.service_token import on_behalf
 from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
 from tests.support.orchestration_harness import (
-    StackSite,
+    OrchestrationHarness,
     for_test,
     resource,
     store_template,
@@ -21,7 +21,7 @@ from tests.support.orchestration_harness import (
 )
 
 
-def test_who_may_only_read_gets_no_address_to_signal_at(site: StackSite) -> None:
+def test_who_may_only_read_gets_no_address_to_signal_at(site: OrchestrationHarness) -> None:
     """Neither from outputs nor from attributes."""
     handle = resource("OS::Heat::WaitConditionHandle")
     site.make(template_of({"where": {"get_attr": ["handle", "endpoint"]}}, handle=handle))
@@ -35,7 +35,7 @@ def test_who_may_only_read_gets_no_address_to_signal_at(site: StackSite) -> None
         assert "rsw1." not in told["demo:reader"]
 
 
-def test_what_is_encoded_hides_no_address_from_the_search(site: StackSite) -> None:
+def test_what_is_encoded_hides_no_address_from_the_search(site: OrchestrationHarness) -> None:
     """User data is nearly always in base64, also of parts that are so themselves."""
     script = {"Fn::Join": ["", ["#!/bin/sh\ncurl '", {"get_attr": ["handle", "endpoint"]}, "'\n"]]}
     once = {"Fn::Base64": script}
@@ -55,7 +55,9 @@ def test_what_is_encoded_hides_no_address_from_the_search(site: StackSite) -> No
     assert told["demo:reader"] == ["******", "******"]
 
 
-def test_hidden_parameters_and_files_of_environments_stay_hidden(site: StackSite) -> None:
+def test_hidden_parameters_and_files_of_environments_stay_hidden(
+    site: OrchestrationHarness,
+) -> None:
     """Wherever their values came from."""
     template = template_of(one=for_test())
     template["parameters"] = {
@@ -69,7 +71,7 @@ def test_hidden_parameters_and_files_of_environments_stay_hidden(site: StackSite
     assert site.stack("GET", f"{site.path()}/files").body == {"text": "kept"}
 
 
-def test_narrow_credentials_make_no_stack(site: StackSite) -> None:
+def test_narrow_credentials_make_no_stack(site: OrchestrationHarness) -> None:
     """A stack goes on with the rights of a member, which such a credential does not have."""
     body = {"stack_name": "one", "template": template_of(one=for_test())}
     usual = Identity(
@@ -93,7 +95,7 @@ def test_narrow_credentials_make_no_stack(site: StackSite) -> None:
         assert site.run(site.service.apps.ask(context, "POST", path, named))[0] == status
 
 
-def test_texts_of_other_projects_are_nobody_s(site: StackSite) -> None:
+def test_texts_of_other_projects_are_nobody_s(site: OrchestrationHarness) -> None:
     """An id of theirs is text like any other."""
     config = {"name": "c", "config": "#!/bin/sh\nsecret", "group": "script"}
     made = site.stack("POST", "/software_configs", config, who="other").body["software_config"]
@@ -103,7 +105,7 @@ def test_texts_of_other_projects_are_nobody_s(site: StackSite) -> None:
     assert "secret" not in site.told()["text"]
 
 
-def test_a_key_pair_of_somebody_else_stays(site: StackSite) -> None:
+def test_a_key_pair_of_somebody_else_stays(site: OrchestrationHarness) -> None:
     """Names of key pairs are their users' own: who takes a stack over may have one of the same name."""
     site.make(template_of(key=resource("OS::Nova::KeyPair", name="mine", save_private_key=True)))
     shown = site.resources()["key"]["attributes"]
@@ -119,7 +121,7 @@ def test_a_key_pair_of_somebody_else_stays(site: StackSite) -> None:
         site.call("DELETE", "/os-keypairs/mine", who=who)
 
 
-def test_a_key_pair_may_be_a_certificate(site: StackSite) -> None:
+def test_a_key_pair_may_be_a_certificate(site: OrchestrationHarness) -> None:
     """Made here, when its template has none."""
     given = {"name": "windows", "type": "x509"}
     stack = site.make(template_of(key=resource("OS::Nova::KeyPair", **given)))
@@ -129,7 +131,7 @@ def test_a_key_pair_may_be_a_certificate(site: StackSite) -> None:
     assert "BEGIN CERTIFICATE" in shown["public_key"]
 
 
-def test_odd_templates_are_their_users_fault(site: StackSite) -> None:
+def test_odd_templates_are_their_users_fault(site: OrchestrationHarness) -> None:
     """Whatever has a form that nobody expects."""
     one: dict[str, Any] = for_test()
     deep: Any = "x"
@@ -153,7 +155,7 @@ def test_odd_templates_are_their_users_fault(site: StackSite) -> None:
             assert reply.status == 400, (path, text[:200], reply)
 
 
-def test_what_may_not_change_does_not(site: StackSite) -> None:
+def test_what_may_not_change_does_not(site: OrchestrationHarness) -> None:
     """A parameter that its template calls immutable; the others may."""
     template = template_of(one=for_test())
     template["parameters"] = {
@@ -166,7 +168,7 @@ def test_what_may_not_change_does_not(site: StackSite) -> None:
         assert site.stack("PATCH", site.path(), body).status == status
 
 
-def test_a_misspelt_attribute_is_refused_by_name(site: StackSite) -> None:
+def test_a_misspelt_attribute_is_refused_by_name(site: OrchestrationHarness) -> None:
     """In outputs and properties; of a template within, its outputs are known."""
     server = resource("OS::Neutron::Net")
     inner = json.dumps(template_of({"word": "a"}, one=for_test()))
@@ -184,7 +186,7 @@ def test_a_misspelt_attribute_is_refused_by_name(site: StackSite) -> None:
             assert f"did you mean {meant}?" in reply.body["explanation"]
 
 
-def test_a_stack_acts_for_who_has_restored_it(site: StackSite) -> None:
+def test_a_stack_acts_for_who_has_restored_it(site: OrchestrationHarness) -> None:
     """The template of a snapshot is another's by then: it is not worked on with the rights of who kept the stack."""
     body = {"stack_name": "one", "template": template_of(one=for_test())}
     assert site.stack("POST", "/stacks", body, who="demo:admin").status == 201
@@ -199,7 +201,7 @@ def test_a_stack_acts_for_who_has_restored_it(site: StackSite) -> None:
     assert site.seen_stack()["stack_owner"] == "demo:admin"
 
 
-def test_stacks_within_hide_what_those_around_them_do(site: StackSite) -> None:
+def test_stacks_within_hide_what_those_around_them_do(site: OrchestrationHarness) -> None:
     """The value is in their templates and parameters by then, and in what a service says of it."""
     word, secret = {"get_param": "word"}, "sekrit-word"
     inner = template_of(one=for_test(value={"get_param": "given"}))
@@ -231,7 +233,7 @@ def test_stacks_within_hide_what_those_around_them_do(site: StackSite) -> None:
             assert secret not in str(site.aws(action, StackName=one["id"]))
 
 
-def test_access_rules_are_not_passed_by_way_of_a_stack(site: StackSite) -> None:
+def test_access_rules_are_not_passed_by_way_of_a_stack(site: OrchestrationHarness) -> None:
     """Who may only ask this API opens no console, and learns nothing of what another one has."""
     server = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
     site.make(template_of({"urls": {"get_attr": ["one", "console_urls"]}}, one=server))

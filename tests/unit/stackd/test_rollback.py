@@ -10,15 +10,21 @@ from core.sql import rows
 from core.sql.rows import Row
 from stackd.db import stacks
 from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    slow,
+    template_of,
+)
 
 
-def physical(site: StackSite) -> dict[str, str]:
+def physical(site: OrchestrationHarness) -> dict[str, str]:
     """What each resource stands for."""
     return {name: one["physical_resource_id"] for name, one in site.resources().items()}
 
 
-def test_what_was_to_be_replaced_stays(site: StackSite) -> None:
+def test_what_was_to_be_replaced_stays(site: OrchestrationHarness) -> None:
     """A volume of another zone is another volume; the first is there until all has gone well."""
 
     def template(description: str, *, fail: bool) -> dict[str, Any]:
@@ -32,7 +38,7 @@ def test_what_was_to_be_replaced_stays(site: StackSite) -> None:
     assert physical(site) == before
 
 
-def test_an_update_that_waits_can_be_cancelled_at_once(site: StackSite) -> None:
+def test_an_update_that_waits_can_be_cancelled_at_once(site: OrchestrationHarness) -> None:
     """Also when it waits for a guest, in a stack within: nobody has to wait until that takes too long."""
     handle = resource("OS::Heat::WaitConditionHandle")
     reference = {"get_resource": "handle"}
@@ -54,7 +60,7 @@ def test_an_update_that_waits_can_be_cancelled_at_once(site: StackSite) -> None:
     }
 
 
-def test_the_last_of_several_updates_counts(site: StackSite) -> None:
+def test_the_last_of_several_updates_counts(site: OrchestrationHarness) -> None:
     """One need not wait for the other; a failure goes back to what was whole before all of them."""
     site.make(template_of(a=for_test(value="1")), disable_rollback=False)
     for value, more in (("2", {"b": slow(3000)}), ("3", {"c": for_test()})):
@@ -72,7 +78,7 @@ def test_the_last_of_several_updates_counts(site: StackSite) -> None:
     assert held["a"]["attributes"]["output"] == "3"
 
 
-def test_rollback_returns_the_port_to_the_original_server(site: StackSite) -> None:
+def test_rollback_returns_the_port_to_the_original_server(site: OrchestrationHarness) -> None:
     """The server survives, and so does its root disk."""
 
     def template(user_data: str, *, fail: bool) -> dict[str, Any]:
@@ -94,7 +100,7 @@ def test_rollback_returns_the_port_to_the_original_server(site: StackSite) -> No
     assert len(site.call("GET", "/servers").body["servers"]) == 1
 
 
-def test_what_somebody_has_removed_by_hand_is_made_again(site: StackSite) -> None:
+def test_what_somebody_has_removed_by_hand_is_made_again(site: OrchestrationHarness) -> None:
     """When an update finds out."""
 
     def template(name: str) -> dict[str, Any]:
@@ -108,7 +114,7 @@ def test_what_somebody_has_removed_by_hand_is_made_again(site: StackSite) -> Non
     assert shown.body["network"]["name"] == "b"
 
 
-def test_what_somebody_has_changed_by_hand_is_put_right(site: StackSite) -> None:
+def test_what_somebody_has_changed_by_hand_is_put_right(site: OrchestrationHarness) -> None:
     """When an update is told to converge, also in stacks within; others leave it."""
     inner = resource("OS::Neutron::Net", name="a%index%")
     group = resource("OS::Heat::ResourceGroup", resource_def=inner)
@@ -130,7 +136,7 @@ def test_what_somebody_has_changed_by_hand_is_put_right(site: StackSite) -> None
     assert names() == {"a0", "b"}
 
 
-def test_a_quota_that_is_reached_half_way_leaves_nothing(site: StackSite) -> None:
+def test_a_quota_that_is_reached_half_way_leaves_nothing(site: OrchestrationHarness) -> None:
     """Its service's own words are the reason."""
     many = {f"d{number}": resource("OS::Cinder::Volume", size=1) for number in range(12)}
     shown = site.make(template_of(**many), disable_rollback=False)
@@ -153,7 +159,7 @@ CHAIN = {f"c{n}": {"not": f"c{n - 1}"} if n else {"equals": ["a", "a"]} for n in
     ],
 )
 def test_a_template_that_cannot_be_worked_with_is_a_failure(
-    site: StackSite, odd: dict[str, Any], reason: str
+    site: OrchestrationHarness, odd: dict[str, Any], reason: str
 ) -> None:
     """An older version took it, or it just passed where it was checked: the stack ends, and goes back if it can."""
 

@@ -7,11 +7,16 @@ import json
 import pytest
 
 from stackd import quota
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 
 def test_templates_have_so_much_room_and_no_more(
-    site: StackSite, monkeypatch: pytest.MonkeyPatch
+    site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """However they are kept: in stacks, changes, snapshots, change sets. What goes makes room."""
     monkeypatch.setattr(quota, "ROOM_BYTES", 20_000)
@@ -38,7 +43,7 @@ def test_templates_have_so_much_room_and_no_more(
 
 @pytest.mark.parametrize("is_later", [False, True])
 def test_stacks_within_take_room_for_what_each_gets_from_around_it(
-    site: StackSite, monkeypatch: pytest.MonkeyPatch, *, is_later: bool
+    site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch, *, is_later: bool
 ) -> None:
     monkeypatch.setattr(quota, "ROOM_BYTES", 200_000)
     group = resource("OS::Heat::ResourceGroup", count=10, resource_def=resource("in.yaml"))

@@ -5,7 +5,13 @@ from __future__ import annotations
 import json
 from typing import Any
 
-from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    slow,
+    template_of,
+)
 
 
 def group_of(**more: Any) -> dict[str, Any]:
@@ -21,12 +27,12 @@ def group_of(**more: Any) -> dict[str, Any]:
     )
 
 
-def signal(site: StackSite, path: str) -> int:
+def signal(site: OrchestrationHarness, path: str) -> int:
     """Ask a policy for more; the answer's status."""
     return site.stack("POST", f"{path}/resources/more/signal", {}).status
 
 
-def test_a_size_that_cannot_be_reached_is_given_up(site: StackSite) -> None:
+def test_a_size_that_cannot_be_reached_is_given_up(site: OrchestrationHarness) -> None:
     """Nothing else in the stack suffers; the next alarm begins where the group is."""
     template = group_of(fail="%index%")
     template["resources"]["keep"] = for_test()
@@ -39,7 +45,7 @@ def test_a_size_that_cannot_be_reached_is_given_up(site: StackSite) -> None:
     assert site.resources()["keep"]["physical_resource_id"] == kept
 
 
-def test_an_alarm_brings_nothing_back(site: StackSite) -> None:
+def test_an_alarm_brings_nothing_back(site: OrchestrationHarness) -> None:
     """Neither while the stack around it goes, nor after that has failed."""
     inner = json.dumps(group_of())
     last = slow(120, action="delete", depends_on="inner")
@@ -60,7 +66,7 @@ def test_an_alarm_brings_nothing_back(site: StackSite) -> None:
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_a_group_grows_and_shrinks_by_its_policies(site: StackSite) -> None:
+def test_a_group_grows_and_shrinks_by_its_policies(site: OrchestrationHarness) -> None:
     """Within its bounds; an update of the template leaves its size."""
     policy = {
         "auto_scaling_group_id": {"get_resource": "group"},

@@ -15,7 +15,7 @@ from stackd.fault import TemplateFault
 from stackd.resources.registry import KINDS
 from stackd.template.functions import UNKNOWN
 from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
-from tests.support.orchestration_harness import StackSite, ask, resource, template_of
+from tests.support.orchestration_harness import OrchestrationHarness, ask, resource, template_of
 
 NETWORKS = "/network/v2.0"
 
@@ -26,7 +26,7 @@ def server(**more: Any) -> dict[str, Any]:
     return resource("OS::Nova::Server", **given)
 
 
-def ids(site: StackSite, stack: dict[str, Any]) -> dict[str, str]:
+def ids(site: OrchestrationHarness, stack: dict[str, Any]) -> dict[str, str]:
     """What each resource stands for, in a stack that is well."""
     assert stack["stack_status"].endswith("_COMPLETE"), stack["stack_status_reason"]
     held = site.resources(stack["stack_name"])
@@ -58,7 +58,9 @@ def ids(site: StackSite, stack: dict[str, Any]) -> dict[str, str]:
         (server(block_device_mapping=[{"device_name": "vda", "volume": "v"}]), "mean volume_id"),
     ],
 )
-def test_what_would_be_left_out_is_refused(site: StackSite, one: Any, words: str) -> None:
+def test_what_would_be_left_out_is_refused(
+    site: OrchestrationHarness, one: Any, words: str
+) -> None:
     body = {"stack_name": "one", "template": template_of(one=one)}
     for path in ("/stacks", "/stacks/preview"):
         reply = site.stack("POST", path, body)
@@ -81,7 +83,7 @@ def test_any_property_may_be_known_later(name: str) -> None:
                 kind.checked({**needed, key: value}, "here")
 
 
-def test_a_rule_without_protocol_opens_tcp_alone(site: StackSite) -> None:
+def test_a_rule_without_protocol_opens_tcp_alone(site: OrchestrationHarness) -> None:
     """Amazon's -1 is still all of them."""
     group = {"get_resource": "group"}
     template = template_of(
@@ -96,13 +98,13 @@ def test_a_rule_without_protocol_opens_tcp_alone(site: StackSite) -> None:
     assert seen["stateful"] is False
 
 
-def test_values_have_the_type_that_is_named(site: StackSite) -> None:
+def test_values_have_the_type_that_is_named(site: OrchestrationHarness) -> None:
     one = resource("OS::Heat::Value", value="a,b", type="comma_delimited_list")
     site.make(template_of({"one": {"get_attr": ["one", "value"]}}, one=one))
     assert site.told() == {"one": ["a", "b"]}
 
 
-def test_what_servers_may_be_given(site: StackSite) -> None:
+def test_what_servers_may_be_given(site: OrchestrationHarness) -> None:
     """Metadata that is no text, files, no network, tagged interfaces, disks of a type, a group with rules."""
     disk = {"volume_size": "1", "volume_type": "__DEFAULT__", "delete_on_termination": "true"}
     template = template_of(
@@ -122,7 +124,7 @@ def test_what_servers_may_be_given(site: StackSite) -> None:
     assert group["rules"] == {"max_server_per_host": 2}
 
 
-def test_swap_and_scratch_disks_are_the_flavors(identity: StackSite) -> None:
+def test_swap_and_scratch_disks_are_the_flavors(identity: OrchestrationHarness) -> None:
     """They go with their server."""
     site, sizes = identity, {"ram": 64, "vcpus": 1, "disk": 1, "swap": 1024, "ephemeral": 1}
     disks = [{"swap_size": 512}, {"ephemeral_size": 1}]
@@ -134,7 +136,7 @@ def test_swap_and_scratch_disks_are_the_flavors(identity: StackSite) -> None:
     assert site.show(made["one"])["os-extended-volumes:volumes_attached"] == []
 
 
-def test_new_user_data_rebuilds_a_server_that_says_so(site: StackSite) -> None:
+def test_new_user_data_rebuilds_a_server_that_says_so(site: OrchestrationHarness) -> None:
     def template(text: str) -> dict[str, Any]:
         given = {"user_data_update_policy": "REBUILD", "user_data_format": "RAW"}
         return template_of(one=server(user_data=text, **given))
@@ -144,7 +146,7 @@ def test_new_user_data_rebuilds_a_server_that_says_so(site: StackSite) -> None:
     assert base64.b64decode(site.show(made["one"])["OS-EXT-SRV-ATTR:user_data"]) == b"b"
 
 
-def test_a_port_loses_its_addresses_and_gets_one_again(site: StackSite) -> None:
+def test_a_port_loses_its_addresses_and_gets_one_again(site: OrchestrationHarness) -> None:
     net = {"get_resource": "net"}
     subnet = resource("OS::Neutron::Subnet", network=net, cidr="10.9.0.0/24")
 
@@ -161,7 +163,7 @@ def test_a_port_loses_its_addresses_and_gets_one_again(site: StackSite) -> None:
     assert ids(site, site.change(template(replacement_policy="REPLACE_ALWAYS"))) != made
 
 
-def test_a_network_for_another_project_is_an_administrators(site: StackSite) -> None:
+def test_a_network_for_another_project_is_an_administrators(site: OrchestrationHarness) -> None:
     template = template_of(net=resource("OS::Neutron::Net", tenant_id=PROJECTS["other"]))
     assert "only an administrator" in site.make(template, "two")["stack_status_reason"]
     path = f"{NETWORKS}/networks/{ids(site, site.make(template, who='demo:admin'))['net']}"
@@ -170,7 +172,7 @@ def test_a_network_for_another_project_is_an_administrators(site: StackSite) -> 
     assert ask(site, "GET", path) == 404
 
 
-def test_routes_and_forwarded_ports(site: StackSite) -> None:
+def test_routes_and_forwarded_ports(site: OrchestrationHarness) -> None:
     """Behind a gateway in a subnet that is named."""
 
     def template(number: int) -> dict[str, Any]:
@@ -206,14 +208,14 @@ def test_routes_and_forwarded_ports(site: StackSite) -> None:
     assert (one["external_port"], one["internal_port"]) == (81, 81)
 
 
-def test_a_template_says_what_stands_for_it(site: StackSite) -> None:
+def test_a_template_says_what_stands_for_it(site: OrchestrationHarness) -> None:
     """By its output OS::stack_id."""
     files = {"i.yaml": "heat_template_version: rocky\noutputs: {'OS::stack_id': {value: mine}}"}
     site.make(template_of({"it": {"get_resource": "it"}}, it={"type": "i.yaml"}), files=files)
     assert site.told() == {"it": "mine"}
 
 
-def test_consoles_are_opened_for_who_asks(site: StackSite) -> None:
+def test_consoles_are_opened_for_who_asks(site: OrchestrationHarness) -> None:
     """Anew each time, not for a reader, and never kept."""
     urls = {"get_attr": ["one", "console_urls"]}
     site.make(template_of({"all": urls}, one=server()))
@@ -228,7 +230,7 @@ def test_consoles_are_opened_for_who_asks(site: StackSite) -> None:
     assert site.stack("POST", "/validate", {"template": template}).status == 400
 
 
-def test_a_user_of_buckets_and_its_key(identity: StackSite) -> None:
+def test_a_user_of_buckets_and_its_key(identity: OrchestrationHarness) -> None:
     """The key signs while it is active, and no longer than its stack is there; a member has neither."""
     site = identity
 
@@ -257,26 +259,26 @@ def test_a_user_of_buckets_and_its_key(identity: StackSite) -> None:
     assert site.run(site.iam(PROJECTS["demo"], "someone", "ListUsers", {}))["Users"] == []
 
 
-def test_a_structured_configuration_may_be_a_list(site: StackSite) -> None:
+def test_a_structured_configuration_may_be_a_list(site: OrchestrationHarness) -> None:
     """Chef's are."""
     config = resource("OS::Heat::StructuredConfig", config=["recipe[a]"])
     site.make(template_of({"it": {"get_attr": ["config", "config"]}}, config=config))
     assert site.told() == {"it": ["recipe[a]"]}
 
 
-def keep_as(site: StackSite, name: str, data: Any = None, **properties: Any) -> None:
+def keep_as(site: OrchestrationHarness, name: str, data: Any = None, **properties: Any) -> None:
     """Write a resource down as an earlier version did."""
 
     async def write() -> None:
         async with site.database.write() as db:
-            (row,) = await rows.matching(db, RESOURCES, name=name)
+            (row,) = await rows.filter_by(db, RESOURCES, name=name)
             columns = {"properties": row["properties"] | properties, "data": data or {}}
             await rows.update(db, RESOURCES, row["id"], columns)
 
     site.run(write())
 
 
-def test_what_was_kept_as_it_was_written_is_the_same(site: StackSite) -> None:
+def test_what_was_kept_as_it_was_written_is_the_same(site: OrchestrationHarness) -> None:
     """A schema that has learnt the types of parts replaces no server for that."""
     disks = [{"volume_size": "1", "delete_on_termination": "true"}]
     template = template_of(one=server(block_device_mapping_v2=disks))
@@ -285,7 +287,9 @@ def test_what_was_kept_as_it_was_written_is_the_same(site: StackSite) -> None:
     assert ids(site, site.change(template)) == made
 
 
-def test_a_flavor_is_taken_from_projects_that_nobody_has_noted(identity: StackSite) -> None:
+def test_a_flavor_is_taken_from_projects_that_nobody_has_noted(
+    identity: OrchestrationHarness,
+) -> None:
     def template(*tenants: str) -> dict[str, Any]:
         given = {"ram": 64, "vcpus": 1, "is_public": False, "tenants": list(tenants)}
         return template_of(size=resource("OS::Nova::Flavor", **given))

@@ -9,17 +9,22 @@ from stackd.resources.registry import KINDS
 from stackd.template.definition import CONSOLES
 from stackd.template.user_data import as_script
 from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 OTHER_IMAGE = "11111111-0000-4000-8000-000000000002"
 
 
-def ask(site: StackSite, path: str) -> Any:
+def ask(site: OrchestrationHarness, path: str) -> Any:
     """What the Networking API has there."""
     return site.call("GET", path, prefix="/network/v2.0").body
 
 
-def ids(site: StackSite) -> dict[str, str]:
+def ids(site: OrchestrationHarness) -> dict[str, str]:
     """What each resource stands for."""
     return {name: one["physical_resource_id"] for name, one in site.resources().items()}
 
@@ -30,7 +35,7 @@ def server(**more: Any) -> dict[str, Any]:
     return resource("OS::Nova::Server", **given)
 
 
-def test_what_a_template_does_not_say_any_more_is_taken_back(site: StackSite) -> None:
+def test_what_a_template_does_not_say_any_more_is_taken_back(site: OrchestrationHarness) -> None:
     """Pairs, tags, groups, rules, names."""
 
     def template(group: Any, **port: Any) -> dict[str, Any]:
@@ -59,7 +64,7 @@ def test_what_a_template_does_not_say_any_more_is_taken_back(site: StackSite) ->
     assert rules == {("egress", "IPv4"), ("egress", "IPv6")}
 
 
-def test_a_subnet_without_gateway(site: StackSite) -> None:
+def test_a_subnet_without_gateway(site: OrchestrationHarness) -> None:
     """`null` says so; what is not there does not."""
     net = resource("OS::Neutron::Net")
     network = {"get_resource": "net"}
@@ -72,7 +77,7 @@ def test_a_subnet_without_gateway(site: StackSite) -> None:
     assert gateways == {"without": None, "usual": "10.11.0.1"}
 
 
-def test_a_server_gets_another_image_and_size_in_place(site: StackSite) -> None:
+def test_a_server_gets_another_image_and_size_in_place(site: OrchestrationHarness) -> None:
     """One after the other; or another server is made, if its template says so."""
     site.images.add(OTHER_IMAGE, name="other", min_disk=1)
     site.make(template_of(server=server()))
@@ -89,7 +94,7 @@ def test_a_server_gets_another_image_and_size_in_place(site: StackSite) -> None:
     assert ids(site) != first
 
 
-def test_a_server_that_is_replaced_hands_on_its_port_and_disk(site: StackSite) -> None:
+def test_a_server_that_is_replaced_hands_on_its_port_and_disk(site: OrchestrationHarness) -> None:
     """Both can be in one server at a time."""
 
     def template(user_data: str) -> dict[str, Any]:
@@ -114,7 +119,7 @@ def test_a_server_that_is_replaced_hands_on_its_port_and_disk(site: StackSite) -
     assert (port["port_id"], disk["volumeId"]) == (after["port"], after["disk"])
 
 
-def test_a_server_boots_from_its_volume(site: StackSite) -> None:
+def test_a_server_boots_from_its_volume(site: OrchestrationHarness) -> None:
     """The first one, without its saying so."""
     disk = resource("OS::Cinder::Volume", size=2, image=IMAGE)
     disks = [{"volume_id": {"get_resource": "disk"}}]
@@ -124,7 +129,7 @@ def test_a_server_boots_from_its_volume(site: StackSite) -> None:
     assert shown["stack_status"] == "CREATE_COMPLETE", shown["stack_status_reason"]
 
 
-def test_a_server_has_its_outer_address_and_tags(site: StackSite) -> None:
+def test_a_server_has_its_outer_address_and_tags(site: OrchestrationHarness) -> None:
     """And tells its addresses by the network's id as well. A guest reads its data once: other data may mean another server, or nothing."""
     outer = {"name": "outer", "router:external": True}
     made = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
@@ -166,7 +171,7 @@ def test_a_server_has_its_outer_address_and_tags(site: StackSite) -> None:
     assert site.call("GET", path, version="2.26").body == {"tags": ["b"]}
 
 
-def test_what_is_not_built_of_servers_is_refused_by_name(site: StackSite) -> None:
+def test_what_is_not_built_of_servers_is_refused_by_name(site: OrchestrationHarness) -> None:
     odd = (
         {"networks": [{"network": NETWORK, "allocate_network": "auto"}]},
         {"block_device_mapping_v2": [{"no_device": True}]},
@@ -179,7 +184,7 @@ def test_what_is_not_built_of_servers_is_refused_by_name(site: StackSite) -> Non
         assert reply.status == 400, reply
 
 
-def test_a_text_is_run_whatever_its_first_line_is(site: StackSite) -> None:
+def test_a_text_is_run_whatever_its_first_line_is(site: OrchestrationHarness) -> None:
     """The default format; with metadata, `cfn-init` finds it."""
     plain = server(user_data="echo a")
     site.make(template_of(server=plain))
@@ -191,7 +196,7 @@ def test_a_text_is_run_whatever_its_first_line_is(site: StackSite) -> None:
     assert "#!/bin/sh\necho a" in both
 
 
-def test_each_type_tells_the_attributes_that_it_has(site: StackSite) -> None:
+def test_each_type_tells_the_attributes_that_it_has(site: OrchestrationHarness) -> None:
     """So that none that may be asked for is null for ever. Consoles are never kept."""
     network = {"get_resource": "net"}
     outer = {"name": "outer", "router:external": True}
@@ -218,7 +223,7 @@ def test_each_type_tells_the_attributes_that_it_has(site: StackSite) -> None:
     assert {name: one for name, one in missing.items() if one} == {}
 
 
-def test_a_guest_gets_another_password_where_its_agent_can(site: StackSite) -> None:
+def test_a_guest_gets_another_password_where_its_agent_can(site: OrchestrationHarness) -> None:
     """Elsewhere the change fails, and the server stays."""
     properties = {"hw_qemu_guest_agent": "yes"}
     with_agent = "11111111-0000-4000-8000-000000000003"
@@ -236,7 +241,7 @@ def test_a_guest_gets_another_password_where_its_agent_can(site: StackSite) -> N
     assert [one.passwords for one in machines if one.passwords] == [{"root": "second"}]
 
 
-def test_a_volume_keeps_its_data_when_its_type_changes(site: StackSite) -> None:
+def test_a_volume_keeps_its_data_when_its_type_changes(site: OrchestrationHarness) -> None:
     """And when it is protected; the same type by another name is none."""
     made = site.admin("POST", "/types", {"volume_type": {"name": "slow"}}, prefix="/volume/v3")
     slow = made.body["volume_type"]["id"]
@@ -258,7 +263,7 @@ def test_a_volume_keeps_its_data_when_its_type_changes(site: StackSite) -> None:
         assert (ids(site), shown()) == (first, (name, "False"))
 
 
-def test_a_port_without_addresses_and_a_rule_that_is_said_twice(site: StackSite) -> None:
+def test_a_port_without_addresses_and_a_rule_that_is_said_twice(site: OrchestrationHarness) -> None:
     """A group has each rule once."""
     ping = {"protocol": "icmp"}
     stack = site.make(
@@ -274,7 +279,7 @@ def test_a_port_without_addresses_and_a_rule_that_is_said_twice(site: StackSite)
     assert ask(site, f"/ports/{ids(site)['bare']}")["port"]["fixed_ips"] == []
 
 
-def test_a_way_out_and_addresses_by_their_older_names(site: StackSite) -> None:
+def test_a_way_out_and_addresses_by_their_older_names(site: OrchestrationHarness) -> None:
     """A gateway that is a resource, and floating addresses of a server; a check finds them, and they go again."""
     outer = {"name": "way out", "router:external": True}
     made = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
@@ -306,7 +311,7 @@ def test_a_way_out_and_addresses_by_their_older_names(site: StackSite) -> None:
     assert site.delete() == "DELETE_COMPLETE"
 
 
-def test_a_chain_of_resources_and_signals_by_put(site: StackSite) -> None:
+def test_a_chain_of_resources_and_signals_by_put(site: OrchestrationHarness) -> None:
     """One after the other; a signal of Swift's form is told at the same address as others."""
     handle = resource("OS::Heat::SwiftSignalHandle")
     signal = resource("OS::Heat::SwiftSignal", handle={"get_resource": "handle"}, timeout=600)
@@ -325,7 +330,7 @@ def test_a_chain_of_resources_and_signals_by_put(site: StackSite) -> None:
     assert [len(one) for one in site.told()["all"]] == [8, 8]
 
 
-def test_a_servers_interfaces_change_in_place(site: StackSite) -> None:
+def test_a_servers_interfaces_change_in_place(site: OrchestrationHarness) -> None:
     """What fits stays; ports that were made for it go with their place, and with the server."""
     net = {"get_resource": "net"}
     given = {
@@ -366,7 +371,7 @@ def test_a_servers_interfaces_change_in_place(site: StackSite) -> None:
     assert not any(one["name"].startswith("one-") for one in ask(site, "/ports")["ports"])
 
 
-def test_what_a_template_leaves_unsaid_comes_in_the_right_order(site: StackSite) -> None:
+def test_what_a_template_leaves_unsaid_comes_in_the_right_order(site: OrchestrationHarness) -> None:
     """As people write them: a port beside its network's subnet, and an address beside the router that leads to it."""
     outer = {"name": "unsaid-out", "router:external": True}
     made = site.admin("POST", "/networks", {"network": outer}, prefix="/network/v2.0")
@@ -401,6 +406,6 @@ def test_what_a_template_leaves_unsaid_comes_in_the_right_order(site: StackSite)
     site.admin("DELETE", f"/networks/{outside}", prefix="/network/v2.0")
 
 
-def test_an_empty_zone_or_key_is_none(site: StackSite) -> None:
+def test_an_empty_zone_or_key_is_none(site: OrchestrationHarness) -> None:
     made = site.make(template_of(it=server(availability_zone="", key_name="")))
     assert made["stack_status"] == "CREATE_COMPLETE", made["stack_status_reason"]

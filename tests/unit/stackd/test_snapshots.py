@@ -8,11 +8,17 @@ from typing import Any
 import pytest
 
 from tests.support.compute_harness import IMAGE, NETWORK, PROJECTS
-from tests.support.orchestration_harness import StackSite, for_test, resource, slow, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    slow,
+    template_of,
+)
 from tests.unit.stackd.test_neighbours import Away
 
 
-def test_a_stack_is_what_it_was(site: StackSite) -> None:
+def test_a_stack_is_what_it_was(site: OrchestrationHarness) -> None:
     """Its server has the disk that it had then, its volume comes from its backup; what came later has gone."""
     given = {"flavor": "f1", "image": IMAGE, "networks": [{"network": NETWORK}]}
     server, disk = resource("OS::Nova::Server", **given), resource("OS::Cinder::Volume", size=1)
@@ -40,19 +46,21 @@ def test_a_stack_is_what_it_was(site: StackSite) -> None:
     assert site.call("GET", f"/images/{held['id']}", prefix="/image/v2").status == 404
 
 
-def _taken(site: StackSite, name: str, status: str = "COMPLETE") -> str:
+def _taken(site: OrchestrationHarness, name: str, status: str = "COMPLETE") -> str:
     """A snapshot of the stack `one`; its id."""
     made = site.stack("POST", f"{site.path()}/snapshots", {"name": name}).body["id"]
     assert site.made()["stack_status"] == f"SNAPSHOT_{status}"
     return str(made)
 
 
-def _backups(site: StackSite) -> list[str]:
+def _backups(site: OrchestrationHarness) -> list[str]:
     found = site.call("GET", "/backups", prefix="/volume/v3").body["backups"]
     return [str(one["id"]) for one in found]
 
 
-def test_a_snapshot_that_fails_takes_nothing_from_the_one_before(site: StackSite) -> None:
+def test_a_snapshot_that_fails_takes_nothing_from_the_one_before(
+    site: OrchestrationHarness,
+) -> None:
     quota = f"/os-quota-sets/{PROJECTS['demo']}"
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1)))
     _taken(site, "first")
@@ -73,7 +81,7 @@ def test_a_snapshot_that_fails_takes_nothing_from_the_one_before(site: StackSite
     assert len(before) == 1
 
 
-def test_a_volume_of_which_there_is_no_backup_is_no_success(site: StackSite) -> None:
+def test_a_volume_of_which_there_is_no_backup_is_no_success(site: OrchestrationHarness) -> None:
     """One that a change has failed of is there, with all that it holds, and was not asked."""
     site.make(template_of(disk=resource("OS::Cinder::Volume", size=1)))
     grown = site.change(template_of(disk=resource("OS::Cinder::Volume", size=100_000)))
@@ -82,7 +90,9 @@ def test_a_volume_of_which_there_is_no_backup_is_no_success(site: StackSite) -> 
     assert _backups(site) == []
 
 
-def test_what_an_adopted_stack_is_said_to_have_made_is_not_removed(site: StackSite) -> None:
+def test_what_an_adopted_stack_is_said_to_have_made_is_not_removed(
+    site: OrchestrationHarness,
+) -> None:
     """Whoever keeps a stack, others of the project may say what is in it: nothing is removed with that one's rights."""
     path = "/compute/v2.1/os-keypairs"
     line = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIHyaJHvS8GkyNLuKR0oj6b2dqTUV0pW1xWFKmFHbVn2a a@b"
@@ -123,7 +133,7 @@ def test_what_an_adopted_stack_is_said_to_have_made_is_not_removed(site: StackSi
         ),
     ],
 )
-def test_what_could_not_be_had_back_is_not_taken(site: StackSite, template: Any) -> None:
+def test_what_could_not_be_had_back_is_not_taken(site: OrchestrationHarness, template: Any) -> None:
     site.make(template)
     assert site.stack("POST", f"{site.path()}/snapshots", {}).status == 501
     assert _backups(site) == []
@@ -133,17 +143,17 @@ DISK = resource("OS::Cinder::Volume", size=1)
 SERVER = resource("OS::Nova::Server", flavor="f1", image=IMAGE, networks=[{"network": NETWORK}])
 
 
-def _within(site: StackSite, kind: dict[str, Any]) -> list[dict[str, Any]]:
+def _within(site: OrchestrationHarness, kind: dict[str, Any]) -> list[dict[str, Any]]:
     """Resources of a type, however deep."""
     path = f"{site.path()}/resources?nested_depth=5&with_detail=1&type={kind['type']}"
     return list(site.stack("GET", path).body["resources"])
 
 
-def _disks(site: StackSite) -> set[str]:
+def _disks(site: OrchestrationHarness) -> set[str]:
     return {one["physical_resource_id"] for one in _within(site, DISK)}
 
 
-def _exchange(site: StackSite, volume_id: str, data: bytes = b"") -> bytes:
+def _exchange(site: OrchestrationHarness, volume_id: str, data: bytes = b"") -> bytes:
     """What a volume begins with, before this is written there."""
 
     async def exchange() -> bytes:
@@ -158,26 +168,26 @@ def _exchange(site: StackSite, volume_id: str, data: bytes = b"") -> bytes:
     return found
 
 
-def _words(site: StackSite) -> list[bytes]:
+def _words(site: OrchestrationHarness) -> list[bytes]:
     """What its volumes hold."""
     return sorted(_exchange(site, one) for one in _disks(site))
 
 
-def _write(site: StackSite, word: str) -> list[bytes]:
+def _write(site: OrchestrationHarness, word: str) -> list[bytes]:
     """Something else into each of its volumes; what they hold then."""
     for number, one in enumerate(sorted(_disks(site))):
         _exchange(site, one, f"{word} {number}".encode())
     return _words(site)
 
 
-def _restore(site: StackSite, snapshot: str) -> None:
+def _restore(site: OrchestrationHarness, snapshot: str) -> None:
     assert site.stack("POST", f"{site.path()}/snapshots/{snapshot}/restore").status == 202
     restored = site.made()
     assert restored["stack_status"] == "RESTORE_COMPLETE", restored["stack_status_reason"]
 
 
 @pytest.mark.parametrize("has_gone", [False, True])
-def test_all_within_is_what_it_was(site: StackSite, has_gone: bool) -> None:
+def test_all_within_is_what_it_was(site: OrchestrationHarness, has_gone: bool) -> None:
     """Each member of one template has its own backup."""
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def=resource("in.yaml"))
     here = {"context": {"region_name": "RegionOne"}}
@@ -206,7 +216,7 @@ def test_all_within_is_what_it_was(site: StackSite, has_gone: bool) -> None:
     assert site.call("GET", f"/images/{image}", prefix="/image/v2").status == 404
 
 
-def test_a_group_has_the_members_that_it_had(site: StackSite) -> None:
+def test_a_group_has_the_members_that_it_had(site: OrchestrationHarness) -> None:
     """Whatever its policies did since; one that leaves afterwards and comes again needs no backup."""
     group = resource("OS::Heat::AutoScalingGroup", min_size=1, max_size=3, resource=DISK)
     given: Any = {"auto_scaling_group_id": {"get_resource": "group"}}
@@ -235,7 +245,7 @@ def test_a_group_has_the_members_that_it_had(site: StackSite) -> None:
     assert _words(site)[0] == b""
 
 
-def test_a_snapshot_that_is_broken_off_leaves_no_backup(site: StackSite) -> None:
+def test_a_snapshot_that_is_broken_off_leaves_no_backup(site: OrchestrationHarness) -> None:
     """A stack within does not go on with it while that around it is being deleted."""
     inner = template_of(first=slow(5, action="snapshot"), disk=DISK | {"depends_on": "first"})
     last = slow(60, action="delete", depends_on="inner")
@@ -246,7 +256,7 @@ def test_a_snapshot_that_is_broken_off_leaves_no_backup(site: StackSite) -> None
     assert _backups(site) == []
 
 
-def test_a_stack_within_has_no_snapshot_of_its_own(site: StackSite) -> None:
+def test_a_stack_within_has_no_snapshot_of_its_own(site: OrchestrationHarness) -> None:
     site.make(template_of(group=resource("OS::Heat::ResourceGroup", resource_def=DISK)))
     inner = site.resources()["group"]["physical_resource_id"]
     assert site.stack("POST", f"/stacks/{inner}/{inner}/snapshots", {}).status == 409
@@ -256,7 +266,7 @@ def test_a_stack_within_has_no_snapshot_of_its_own(site: StackSite) -> None:
 @pytest.mark.parametrize(
     "given", [{"size": 1, "imageRef": IMAGE}, {"if": [True, {"size": 1, "image": IMAGE}, {}]}]
 )
-def test_a_server_boots_from_its_volume_again(site: StackSite, given: Any) -> None:
+def test_a_server_boots_from_its_volume_again(site: OrchestrationHarness, given: Any) -> None:
     """However the template says what that is made of."""
     disks = [{"volume_id": {"get_resource": "disk"}}]
     server = resource(
@@ -270,7 +280,7 @@ def test_a_server_boots_from_its_volume_again(site: StackSite, given: Any) -> No
     assert disks != _disks(site) == attached
 
 
-def test_a_volume_that_was_grown_by_hand_comes_back(site: StackSite) -> None:
+def test_a_volume_that_was_grown_by_hand_comes_back(site: OrchestrationHarness) -> None:
     site.make(template_of(disk=DISK))
     path, body = f"/volumes/{_disks(site).pop()}/action", {"os-extend": {"new_size": 2}}
     assert site.call("POST", path, body, prefix="/volume/v3").status == 202
@@ -279,7 +289,7 @@ def test_a_volume_that_was_grown_by_hand_comes_back(site: StackSite) -> None:
     assert site.resources()["disk"]["attributes"]["size"] == 2
 
 
-def test_a_snapshot_stays_while_it_is_restored(site: StackSite) -> None:
+def test_a_snapshot_stays_while_it_is_restored(site: OrchestrationHarness) -> None:
     site.make(template_of(disk=DISK))
     path = f"{site.path()}/snapshots/{_taken(site, 'first')}"
     assert site.stack("POST", f"{path}/restore").status == 202
@@ -287,7 +297,9 @@ def test_a_snapshot_stays_while_it_is_restored(site: StackSite) -> None:
     assert site.made()["stack_status"] == "RESTORE_COMPLETE"
 
 
-def test_a_snapshot_for_which_a_service_never_answered_has_failed(site: StackSite) -> None:
+def test_a_snapshot_for_which_a_service_never_answered_has_failed(
+    site: OrchestrationHarness,
+) -> None:
     site.make(template_of(disk=DISK), timeout_mins=5)
     site.service.apps.add(Away("/volume", 503))  # type: ignore[arg-type]
     try:
@@ -296,7 +308,7 @@ def test_a_snapshot_for_which_a_service_never_answered_has_failed(site: StackSit
         site.service.apps.add(site.apps["/volume"])
 
 
-def test_a_snapshot_ends_when_who_keeps_its_stack_has_left(site: StackSite) -> None:
+def test_a_snapshot_ends_when_who_keeps_its_stack_has_left(site: OrchestrationHarness) -> None:
     """With the backups that it has made."""
     site.make(template_of(disk=DISK, last=slow(50, action="snapshot")))
     made = site.stack("POST", f"{site.path()}/snapshots", {}).body["id"]

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.orchestration_harness import (
-    StackSite,
+    OrchestrationHarness,
     for_test,
     resource,
     store_template,
@@ -27,7 +27,9 @@ def web() -> Iterator[WebServer]:
     made.close()
 
 
-def test_templates_come_from_their_addresses_once(site: StackSite, web: WebServer) -> None:
+def test_templates_come_from_their_addresses_once(
+    site: OrchestrationHarness, web: WebServer
+) -> None:
     """Also those that it names itself, in groups and by way of its environment."""
     group = resource("OS::Heat::ResourceGroup", count=2, resource_def={"type": "My::Leaf"})
     amazon = resource("AWS::CloudFormation::Stack", TemplateURL=f"{web.url}/leaf")
@@ -56,7 +58,9 @@ def test_templates_come_from_their_addresses_once(site: StackSite, web: WebServe
         ("http://cloud.test:8080/other-box/t.yaml", "no object"),
     ],
 )
-def test_what_is_not_fetched(site: StackSite, web: WebServer, url: str, words: str) -> None:
+def test_what_is_not_fetched(
+    site: OrchestrationHarness, web: WebServer, url: str, words: str
+) -> None:
     web.redirects["/inward.yaml"] = "http://10.0.0.1/"
     web.files["/long.yaml"] = b"#" * (1 << 20)
     store_template(site, "other", LEAF, "t.yaml")
@@ -67,7 +71,7 @@ def test_what_is_not_fetched(site: StackSite, web: WebServer, url: str, words: s
         assert "secret" not in reply.body["error"]["message"]
 
 
-def test_files_come_from_a_container(site: StackSite) -> None:
+def test_files_come_from_a_container(site: OrchestrationHarness) -> None:
     """Which any member may write: they do not act as an administrator."""
     store_template(site, "demo", LEAF, "leaf.yaml")
     given: dict[str, Any] = {"who": "demo:admin", "files_container": "demo-box"}
@@ -79,7 +83,7 @@ def test_files_come_from_a_container(site: StackSite) -> None:
     assert site.stack("POST", "/validate", body).status == 400
 
 
-def test_a_container_may_have_folders_and_empty_files(site: StackSite) -> None:
+def test_a_container_may_have_folders_and_empty_files(site: OrchestrationHarness) -> None:
     for name in ("folder/", "empty.txt"):
         store_template(site, "other", b"", name)
     body = {"template": template_of({"it": {"get_file": "empty.txt"}}, a=for_test())}
@@ -88,7 +92,7 @@ def test_a_container_may_have_folders_and_empty_files(site: StackSite) -> None:
 
 
 def test_an_empty_file_lends_no_rights_to_what_is_at_its_address(
-    site: StackSite, web: WebServer
+    site: OrchestrationHarness, web: WebServer
 ) -> None:
     web.files["/leaf"], url = LEAF, f"{web.url}/leaf"
     template = template_of(inner=resource("AWS::CloudFormation::Stack", TemplateURL=url))
@@ -97,7 +101,7 @@ def test_an_empty_file_lends_no_rights_to_what_is_at_its_address(
 
 
 def test_certificates_are_not_read_for_each_address(
-    site: StackSite, monkeypatch: pytest.MonkeyPatch
+    site: OrchestrationHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """That holds the thread that answers everybody for as long as twenty requests do."""
     body = {"template_url": "http://127.0.0.2/t.yaml"}

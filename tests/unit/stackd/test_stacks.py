@@ -10,7 +10,12 @@ import pytest
 from core.sql import rows
 from stackd.db import stacks
 from tests.support.compute_harness import IMAGE
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 WEB: dict[str, Any] = {
     "heat_template_version": "2018-08-31",
@@ -54,7 +59,7 @@ WEB: dict[str, Any] = {
 }
 
 
-def test_a_server_with_its_network_and_disk(site: StackSite) -> None:
+def test_a_server_with_its_network_and_disk(site: OrchestrationHarness) -> None:
     """Made in order, told by its outputs; and nothing of it is left when it goes."""
     shown = site.make(WEB)
     assert shown["stack_status"] == "CREATE_COMPLETE", shown["stack_status_reason"]
@@ -87,7 +92,7 @@ def of_tests(**resources: Any) -> dict[str, Any]:
     }
 
 
-def test_a_failure_goes_back_to_nothing_and_says_where_it_began(site: StackSite) -> None:
+def test_a_failure_goes_back_to_nothing_and_says_where_it_began(site: OrchestrationHarness) -> None:
     template = of_tests(good={"value": "a"}, bad={"value": "b", "fail": True})
     kept = site.make(template, "kept")
     assert kept["stack_status"] == "CREATE_FAILED"
@@ -99,7 +104,7 @@ def test_a_failure_goes_back_to_nothing_and_says_where_it_began(site: StackSite)
     assert site.resources("gone") == {}
 
 
-def test_an_update_does_what_its_preview_says(site: StackSite) -> None:
+def test_an_update_does_what_its_preview_says(site: OrchestrationHarness) -> None:
     """In place, replaced, added, removed; who names a replaced one hears of the new one."""
     before = of_tests(same={"value": "a"}, changed={"value": "a"}, new={"value": "a"}, old={})
     before["resources"]["after"] = {
@@ -139,7 +144,7 @@ def _id(one: dict[str, Any]) -> str:
     return str(one["physical_resource_id"])
 
 
-def test_a_failed_update_goes_back_to_what_was(site: StackSite) -> None:
+def test_a_failed_update_goes_back_to_what_was(site: OrchestrationHarness) -> None:
     shown = site.make(of_tests(one={"value": "a"}), disable_rollback=False)
     worse = of_tests(one={"value": "b"}, two={"fail": True})
     site.stack("PUT", f"/stacks/one/{shown['id']}", {"template": worse, "disable_rollback": False})
@@ -149,14 +154,14 @@ def test_a_failed_update_goes_back_to_what_was(site: StackSite) -> None:
     assert held["one"]["attributes"]["output"] == "a"
 
 
-def test_a_stack_can_be_deleted_while_it_is_made(site: StackSite) -> None:
+def test_a_stack_can_be_deleted_while_it_is_made(site: OrchestrationHarness) -> None:
     template = of_tests(slow={"wait_secs": 10_000})
     made = site.stack("POST", "/stacks", {"stack_name": "one", "template": template})
     site.stack("DELETE", f"/stacks/one/{made.body['stack']['id']}")
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
 
 
-def test_strangers_find_no_stack(site: StackSite) -> None:
+def test_strangers_find_no_stack(site: OrchestrationHarness) -> None:
     shown = site.make(of_tests(one={}))
     path = f"/stacks/one/{shown['id']}"
     assert site.stack("GET", path, who="other").status == 404
@@ -165,7 +170,7 @@ def test_strangers_find_no_stack(site: StackSite) -> None:
     assert site.stack("GET", "/stacks/one").status == 302
 
 
-def test_a_stack_waits_until_its_guests_are_done(site: StackSite) -> None:
+def test_a_stack_waits_until_its_guests_are_done(site: OrchestrationHarness) -> None:
     """By the address with its secret alone; a failure is the stack's."""
     template = {
         "heat_template_version": "2018-08-31",
@@ -213,7 +218,7 @@ def test_a_stack_waits_until_its_guests_are_done(site: StackSite) -> None:
             assert "out of tea" in shown["stack_status_reason"]
 
 
-def test_a_stack_does_nothing_for_who_has_left(site: StackSite) -> None:
+def test_a_stack_does_nothing_for_who_has_left(site: OrchestrationHarness) -> None:
     """Not even what its own address is told to; a member who deletes it takes it over."""
     made = site.stack(
         "POST", "/stacks", {"stack_name": "one", "template": of_tests(one={"wait_secs": 9})}
@@ -229,13 +234,13 @@ def test_a_stack_does_nothing_for_who_has_left(site: StackSite) -> None:
     assert site.made()["stack_status"] == "DELETE_COMPLETE"
 
 
-async def _keeper(site: StackSite) -> str:
+async def _keeper(site: OrchestrationHarness) -> str:
     async with site.database.read() as db:
-        (row,) = await rows.rows(db, stacks.TABLE.select())
+        (row,) = await rows.fetch_all(db, stacks.TABLE.select())
     return str(row["user_id"])
 
 
-def test_a_volume_outlives_a_change_that_is_refused(site: StackSite) -> None:
+def test_a_volume_outlives_a_change_that_is_refused(site: OrchestrationHarness) -> None:
     """Nothing is made in its place: neither when the stack goes back, nor at the next update."""
 
     def template(size: int) -> dict[str, Any]:
@@ -250,7 +255,7 @@ def test_a_volume_outlives_a_change_that_is_refused(site: StackSite) -> None:
         assert _id(site.resources()["disk"]) == kept
 
 
-def test_odd_properties_are_a_failure_and_no_end_of_work(site: StackSite) -> None:
+def test_odd_properties_are_a_failure_and_no_end_of_work(site: OrchestrationHarness) -> None:
     odd = {"action_wait_secs": {"create": ["no number"]}}
     template = {
         "heat_template_version": "2018-08-31",
@@ -262,7 +267,7 @@ def test_odd_properties_are_a_failure_and_no_end_of_work(site: StackSite) -> Non
 
 
 @pytest.mark.parametrize("text", ["", "\n", "# nothing yet\n", "---\n", "parameters:\n"])
-def test_an_environment_may_say_nothing(site: StackSite, text: str) -> None:
+def test_an_environment_may_say_nothing(site: OrchestrationHarness, text: str) -> None:
     """Terraform's provider sends an end of line."""
     body = {"stack_name": "one", "template": template_of(), "environment": text}
     assert site.stack("POST", "/stacks", body).status == 201
@@ -270,7 +275,7 @@ def test_an_environment_may_say_nothing(site: StackSite, text: str) -> None:
     assert site.stack("POST", "/stacks", named).status == 201
 
 
-def test_an_id_means_its_stack_whatever_others_are_called(site: StackSite) -> None:
+def test_an_id_means_its_stack_whatever_others_are_called(site: OrchestrationHarness) -> None:
     """Clients delete by id, and anybody in the project may name a stack."""
     empty = template_of()
     ids = (site.make(empty, f"meant{number}")["id"] for number in range(40))
@@ -281,7 +286,7 @@ def test_an_id_means_its_stack_whatever_others_are_called(site: StackSite) -> No
     assert described["StackName"].startswith("meant")
 
 
-def test_a_parameter_of_json_is_shown_as_json(site: StackSite) -> None:
+def test_a_parameter_of_json_is_shown_as_json(site: OrchestrationHarness) -> None:
     """As Heat writes it: Terraform compares it with what it gave. What is hidden stays so, in stacks within too."""
     given = {"labels": '{"team": "shop", "on": true}', "ports": '["80", "443"]'}
     declared: dict[str, Any] = {name: {"type": "json"} for name in given}
@@ -296,7 +301,7 @@ def test_a_parameter_of_json_is_shown_as_json(site: StackSite) -> None:
     assert inner["parameters"]["lent"] == "******"
 
 
-def test_a_failure_is_not_the_reason_of_what_is_done_after_it(site: StackSite) -> None:
+def test_a_failure_is_not_the_reason_of_what_is_done_after_it(site: OrchestrationHarness) -> None:
     """Neither of the next change, nor of a removal."""
     site.make(template_of(one=for_test(value="a")))
     for value in "bc":

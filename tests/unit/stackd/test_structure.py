@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from stackd.fault import TemplateFault
-from stackd.template.definition import Design, Wanted
+from stackd.template.definition import ResolvedTemplate, StackDefinition
 from stackd.template.environment import Environment
 from stackd.template.structure import LARGE_RESOURCES
 from tests.support.orchestration_harness import resource, template_of
@@ -22,7 +22,9 @@ def large(**more: Any) -> dict[str, Any]:
 
 
 def test_it_is_worked_out_once() -> None:
-    first, second = (Design(Wanted(large()), {"OS::stack_name": name}) for name in "ab")
+    first, second = (
+        ResolvedTemplate(StackDefinition(large()), {"OS::stack_name": name}) for name in "ab"
+    )
     assert first.template is second.template
     assert [one.parameter("OS::stack_name") for one in (first, second)] == ["a", "b"]
 
@@ -32,15 +34,15 @@ def test_it_is_worked_out_once() -> None:
 )
 def test_templates_that_only_seem_equal_share_nothing(values: tuple[Any, Any]) -> None:
     for value in values:
-        design = Design(Wanted(large(one=resource(VALUE, value=value))), {})
+        design = ResolvedTemplate(StackDefinition(large(one=resource(VALUE, value=value))), {})
         assert repr(design.resources["one"].properties["value"]) == repr(value)
 
 
 def test_needs_follow_the_registry() -> None:
     made = large(port=resource("My::Port", network="n"), subnet=resource("My::Subnet", network="n"))
-    assert Design(Wanted(made), {}).needs["port"] == set()
+    assert ResolvedTemplate(StackDefinition(made), {}).needs["port"] == set()
     registry = Environment(resource_registry={"My::*": "OS::Neutron::*"})
-    assert Design(Wanted(made, registry), {}).needs["port"] == {"subnet"}
+    assert ResolvedTemplate(StackDefinition(made, registry), {}).needs["port"] == {"subnet"}
 
 
 def test_needs_follow_the_parameters() -> None:
@@ -50,11 +52,14 @@ def test_needs_follow_the_parameters() -> None:
     )
     made["parameters"] = {"both": {"type": "boolean"}}
     for both, needs in ((False, set()), (True, {"two"}), (False, set())):
-        assert Design(Wanted(made, Environment({"both": both})), {}).needs["one"] == needs
+        assert (
+            ResolvedTemplate(StackDefinition(made, Environment({"both": both})), {}).needs["one"]
+            == needs
+        )
 
 
 def test_a_circle_is_refused_every_time() -> None:
     made = large(one=resource(VALUE, value={"get_resource": "one"}))
     for _ in range(2):
         with pytest.raises(TemplateFault, match="Circular"):
-            Design(Wanted(made), {})
+            ResolvedTemplate(StackDefinition(made), {})

@@ -12,7 +12,13 @@ from stackd.resources.base import IN_PLACE, REPLACE, UNSUPPORTED
 from stackd.resources.references import COLLECTIONS
 from stackd.resources.registry import EXTERNAL, KINDS, is_same_type
 from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import StackSite, ask, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    ask,
+    for_test,
+    resource,
+    template_of,
+)
 from tests.unit.stackd.test_going_back import around
 from tests.unit.stackd.test_restoration import volumes_of
 from tests.unit.stackd.test_schemas import ids, server
@@ -67,7 +73,7 @@ def group_of(member: dict[str, Any]) -> dict[str, Any]:
     "definition", [resource, lambda _: resource("My::Data"), lambda path: group_of(resource(path))]
 )
 def test_templates_from_another_directory_keep_their_volumes(
-    site: StackSite, definition: Callable[[str], dict[str, Any]]
+    site: OrchestrationHarness, definition: Callable[[str], dict[str, Any]]
 ) -> None:
     def request(path: str) -> dict[str, Any]:
         return {
@@ -83,7 +89,9 @@ def test_templates_from_another_directory_keep_their_volumes(
     assert (site.change(**moved)["stack_status"], volumes_of(site)) == ("UPDATE_COMPLETE", volumes)
 
 
-def test_switching_between_two_supplied_files_applies_the_new_one(site: StackSite) -> None:
+def test_switching_between_two_supplied_files_applies_the_new_one(
+    site: OrchestrationHarness,
+) -> None:
     files = {f"{name}.yaml": json.dumps(template_of({"name": name})) for name in "ab"}
     outputs = {"name": {"get_attr": ["part", "name"]}}
     site.make(template_of(outputs, part=resource("a.yaml")), files=files)
@@ -92,7 +100,7 @@ def test_switching_between_two_supplied_files_applies_the_new_one(site: StackSit
     assert site.resources()["part"]["resource_type"] == "b.yaml"
 
 
-def test_replacing_a_name_with_its_id_changes_nothing(site: StackSite) -> None:
+def test_replacing_a_name_with_its_id_changes_nothing(site: OrchestrationHarness) -> None:
     image_name = ask(site, "GET", f"/image/v2/images/{IMAGE}")["name"]
     network_name = ask(site, "GET", f"/network/v2.0/networks/{NETWORK}")["network"]["name"]
     by_name = template_of(
@@ -113,7 +121,7 @@ def test_replacing_a_name_with_its_id_changes_nothing(site: StackSite) -> None:
         assert {row["resource_status"] for row in site.resources().values()} == {"CREATE_COMPLETE"}
 
 
-def test_a_name_stands_for_the_object_that_it_had_at_creation(site: StackSite) -> None:
+def test_a_name_stands_for_the_object_that_it_had_at_creation(site: OrchestrationHarness) -> None:
     def template(network: str) -> dict[str, Any]:
         return template_of(port=resource("OS::Neutron::Port", network=network))
 
@@ -124,7 +132,9 @@ def test_a_name_stands_for_the_object_that_it_had_at_creation(site: StackSite) -
 
 
 @pytest.mark.parametrize("wrap", [dict, lambda **resources: {"it": around(**resources)}])
-def test_unsupported_update_is_rejected_before_anything_changes(site: StackSite, wrap: Any) -> None:
+def test_unsupported_update_is_rejected_before_anything_changes(
+    site: OrchestrationHarness, wrap: Any
+) -> None:
     site.make(template_of(**wrap(disk=DISK)))
     restored = resource("OS::Cinder::Volume", size=1, backup_id="backup")
     for path in (site.path(), f"{site.path()}/preview"):
@@ -134,7 +144,9 @@ def test_unsupported_update_is_rejected_before_anything_changes(site: StackSite,
     assert site.made()["stack_status"] == "CREATE_COMPLETE"
 
 
-def test_unsupported_value_that_is_known_late_leaves_the_resource_alone(site: StackSite) -> None:
+def test_unsupported_value_that_is_known_late_leaves_the_resource_alone(
+    site: OrchestrationHarness,
+) -> None:
     site.make(template_of(disk=DISK))
     volumes, backup = volumes_of(site), {"get_attr": ["source", "output"]}
     restored = resource("OS::Cinder::Volume", size=1, backup_id=backup)

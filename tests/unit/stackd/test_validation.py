@@ -9,12 +9,17 @@ import pytest
 
 from stackd.resources import unsupported
 from stackd.resources.registry import KINDS
-from tests.support.orchestration_harness import StackSite, for_test, resource, template_of
+from tests.support.orchestration_harness import (
+    OrchestrationHarness,
+    for_test,
+    resource,
+    template_of,
+)
 
 IGNORING = "/validate?ignore_errors=99001"  # as the examples of heat-templates are judged
 
 
-def judged(site: StackSite, path: str, template: Any, **more: Any) -> tuple[int, str]:
+def judged(site: OrchestrationHarness, path: str, template: Any, **more: Any) -> tuple[int, str]:
     """The status, and what is said against a template."""
     reply = site.stack("POST", path, {"stack_name": "one", "template": template, **more})
     return reply.status, reply.body.get("explanation") or " ".join(reply.body.get("Warnings", ()))
@@ -26,7 +31,9 @@ def using(one: Any, **more: Any) -> dict[str, Any]:
     return template_of({"port": asked}, one=one, user=for_test(value=asked), **more)
 
 
-def test_a_type_of_a_missing_service_is_an_error_that_can_be_ignored(site: StackSite) -> None:
+def test_a_type_of_a_missing_service_is_an_error_that_can_be_ignored(
+    site: OrchestrationHarness,
+) -> None:
     template = using(resource("OS::Octavia::LoadBalancer", vip_subnet="a"))
     status, text = judged(site, "/validate", template)
     assert (status, "HEAT-E99001 Service octavia is not available" in text) == (400, True)
@@ -46,13 +53,13 @@ def test_a_type_of_a_missing_service_is_an_error_that_can_be_ignored(site: Stack
         resource("OS::Heat::Stack", context={"region_name": "far"}, template="{}"),
     ],
 )
-def test_what_is_valid_and_cannot_be_made_is_told(site: StackSite, one: Any) -> None:
+def test_what_is_valid_and_cannot_be_made_is_told(site: OrchestrationHarness, one: Any) -> None:
     status, text = judged(site, "/stacks/preview", using(one))
     assert status == 400
     assert judged(site, "/validate", using(one)) == (200, text)
 
 
-def test_everything_else_is_judged_all_the_same(site: StackSite) -> None:
+def test_everything_else_is_judged_all_the_same(site: OrchestrationHarness) -> None:
     """Other resources, types that nobody has, and templates within."""
     queue = resource("OS::Zaqar::Queue")
     for wrong, words in ((for_test(valeu=1), "mean value"), (resource("OS::Zaqar::Q"), "found")):
@@ -64,7 +71,7 @@ def test_everything_else_is_judged_all_the_same(site: StackSite) -> None:
     assert "Warnings" not in site.stack("POST", IGNORING, {"template": template_of()}).body
 
 
-def test_amazons_validation_has_no_warnings_and_refuses(site: StackSite) -> None:
+def test_amazons_validation_has_no_warnings_and_refuses(site: OrchestrationHarness) -> None:
     template = json.dumps({"Resources": {"One": {"Type": "AWS::RDS::DBInstance"}}})
     assert "not built" in site.aws("ValidateTemplate", TemplateBody=template)["Error"]["Message"]
 
@@ -73,7 +80,7 @@ def test_no_type_is_both_here_and_absent() -> None:
     assert not KINDS.keys() & {*unsupported.SERVICES, *unsupported.OTHERS}
 
 
-def test_all_that_a_parameter_says_is_told(site: StackSite) -> None:
+def test_all_that_a_parameter_says_is_told(site: OrchestrationHarness) -> None:
     """Forms are made of it."""
     even = {"modulo": {"step": 2, "offset": 0}, "description": "Even."}
     constraints = [even, {"range": {"min": 0}, "description": "Not below 0."}]
@@ -83,7 +90,7 @@ def test_all_that_a_parameter_says_is_told(site: StackSite) -> None:
     assert told.items() <= reply.body["Parameters"]["n"].items()
 
 
-def test_an_output_asks_resources_that_there_are(site: StackSite) -> None:
+def test_an_output_asks_resources_that_there_are(site: OrchestrationHarness) -> None:
     asked = {"get_attr": ["frist", "output"]}
     status, why = judged(site, "/stacks", template_of({"word": asked}, first=for_test()))
     assert status == 400

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from tests.support.compute_harness import IMAGE, NETWORK
-from tests.support.orchestration_harness import StackSite, resource, template_of
+from tests.support.orchestration_harness import OrchestrationHarness, resource, template_of
 
 SHARED = resource("OS::Cinder::VolumeType", name="shared", metadata={"multiattach": "<is> True"})
 DISK = {"get_resource": "disk"}
@@ -29,7 +29,7 @@ def having(way: str, name: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("way", ["attachment", "mapping", "instance"])
-def test_two_servers_share_a_volume(site: StackSite, way: str) -> None:
+def test_two_servers_share_a_volume(site: OrchestrationHarness, way: str) -> None:
     disk = resource("OS::Cinder::Volume", size=1, volume_type={"get_resource": "kind"})
     template = template_of(kind=SHARED, disk=disk, **having(way, "a"), **having(way, "b"))
     made = site.make(template, who="demo:admin")
@@ -39,7 +39,7 @@ def test_two_servers_share_a_volume(site: StackSite, way: str) -> None:
     assert {one["server_id"] for one in seen["attachments"]} == {held["a"], held["b"]}
 
 
-def test_a_volume_of_an_instance_has_its_type(site: StackSite) -> None:
+def test_a_volume_of_an_instance_has_its_type(site: OrchestrationHarness) -> None:
     disks = [{"DeviceName": "/dev/vdb", "Ebs": {"VolumeSize": 1, "VolumeType": "shared"}}]
     instance = resource("AWS::EC2::Instance", "kind", BlockDeviceMappings=disks, **AMAZON)
     made = site.make(template_of(kind=SHARED, instance=instance), who="demo:admin")

@@ -13,7 +13,7 @@ from cli.fsck.checker import Checker
 from core.errors import NotFound
 from core.real import RealEnv
 from store.record import ListQuery
-from store.repair.throttle import Pace
+from store.repair.throttle import Throttle
 from store.sweep.orphans import Orphans
 from tests.contract.test_volumes import SMALL
 from tests.model.memory_store import MemoryStore
@@ -364,7 +364,7 @@ def test_fsck_and_the_orphan_sweep_take_volumes_for_any_account(tmp_path: Path) 
             local.store.reaper._queue.clear()
             await repair(local)
             for _ in range(3):
-                await Orphans(local.cluster, Pace(1e12)).one_pass()
+                await Orphans(local.cluster, Throttle(1e12)).one_pass()
             checker = Checker(local.cluster, lambda *_: None, deep=True, again_s=0.02)
             report = await checker.run()
             assert report.findings == [], report.findings
