@@ -23,10 +23,12 @@ pytestmark = pytest.mark.slow
 # The health check of a device becomes due while the index is being closed.
 OBJECTD_WITH_SLOW_SYNC = """
 import time
-from objectd import care, lmdbindex, main
-care.PROBE_S = (0.05,)
-close = lmdbindex.LmdbIndex.close
-lmdbindex.LmdbIndex.close = lambda self, *, clean: (time.sleep(0.2), close(self, clean=clean))
+from objectd import main
+from objectd.index.lmdb import LmdbIndex
+from objectd.maintenance import device_recovery
+device_recovery.PROBE_S = (0.05,)
+close = LmdbIndex.close
+LmdbIndex.close = lambda self, *, clean: (time.sleep(0.2), close(self, clean=clean))
 main.main()
 """
 

@@ -94,7 +94,7 @@ def test_a_keeper_that_has_moved_is_listed_at_its_new_address(tmp_path: Path) ->
 
 KILLED = """
 import itertools, json, os, pathlib, sys
-from cli.up import Installation, change
+from cli.cloud.up import Installation, change
 writes = itertools.count()
 def die(event, _):
     if event == "os.rename" and next(writes) == int(sys.argv[3]):
