@@ -88,7 +88,7 @@ system: dev ## Real processes under faults
 bench: $(RUN_STAMP) ## Load benchmark
 	@$(BIN)/ringstack bench object
 
-pictures: dev ## The pictures of docs/console.md, made anew
+pictures: dev ## The pictures of docs/guides/console.md, made anew
 	@$(BIN)/python -m tests.dashboard.pictures
 
 clean: ## Remove the virtual environment and caches

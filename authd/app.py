@@ -57,7 +57,7 @@ async def open_authority(
     return authority
 
 
-NOT_BUILT = ("v3/OS-OAUTH1", "v3/OS-SIMPLE-CERT")  # docs/conformance-identity.md
+NOT_BUILT = ("v3/OS-OAUTH1", "v3/OS-SIMPLE-CERT")  # docs/reference/conformance-identity.md
 
 
 def routes_of(authority: Service) -> list[Route]:

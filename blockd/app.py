@@ -24,7 +24,7 @@ __all__ = ["PREFIX", "make_app", "prepare", "routes_of", "worker_of"]
 
 PREFIX = "/volume"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v3/"})
-NOT_BUILT = (  # docs/conformance-block.md
+NOT_BUILT = (  # docs/reference/conformance-block.md
     "v3/consistencygroups",
     "v3/cgsnapshots",
 )

@@ -21,7 +21,7 @@ __all__ = ["PREFIX", "make_app", "prepare", "routes_of", "worker_of"]
 PREFIX = "/compute"
 ROOTS = frozenset({f"{PREFIX}/", f"{PREFIX}/v2.1/", f"{PREFIX}/v2/"})
 OLD_HEADER = "x-openstack-nova-api-version"
-NOT_BUILT = ("v2.1/os-assisted-volume-snapshots",)  # docs/conformance-compute.md
+NOT_BUILT = ("v2.1/os-assisted-volume-snapshots",)  # docs/reference/conformance-compute.md
 
 
 async def prepare(service: Service) -> None:

@@ -1,6 +1,6 @@
 """The life of a server as a table: which action is allowed when, what it is called meanwhile, and where it leads. Pure.
 
-`vm_state` is where a server is, `task_state` what is being done with it. The drawing in docs/servers.md is made of
+`vm_state` is where a server is, `task_state` what is being done with it. The drawing in docs/guides/servers.md is made of
 ACTIONS; names and allowed states are those that the Compute API documents.
 """
 

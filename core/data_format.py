@@ -3,7 +3,7 @@
 A release that opens data of a newer format can serve wrong bytes, and its garbage collector can
 delete blobs that it does not recognise as referenced. The version is therefore recorded in
 `config.json` and in each `device.json`, and nodes compare it when they connect.
-See docs/upgrade.md.
+See docs/operations/upgrade.md.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ def check_data_format(document: bytes, source: str) -> int:
             "NewerDataFormat",
             f"{source} has data format {version}, but this release supports only formats up to "
             f"{DATA_FORMAT}. Install the newer release again, or restore a complete backup from "
-            "before the upgrade (see docs/upgrade.md)",
+            "before the upgrade (see docs/operations/upgrade.md)",
         )
     return version
 
@@ -51,5 +51,5 @@ def describe_mismatch(peer: str, version: int) -> str:
     """Return the error message for a peer node that uses another data format."""
     return (
         f"{peer} uses data format {version}, but this node uses format {DATA_FORMAT}. "
-        "Install the same release on all nodes (see docs/upgrade.md)"
+        "Install the same release on all nodes (see docs/operations/upgrade.md)"
     )

@@ -1,7 +1,7 @@
 """Every maximum of the system, asserted against each other. Pure.
 
 Sizes are bytes, times are seconds, unless the name says otherwise. A limit that a client can meet
-is also published (`/info`, docs/conformance-s3.md).
+is also published (`/info`, docs/reference/conformance-s3.md).
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The ring file: one epoch as bytes, checked and ready to be mapped. Pure.
 
-Layout in docs/formats/ring.md. Equal epochs give equal bytes. Reading verifies the checksum and
+Layout in docs/reference/formats/ring.md. Equal epochs give equal bytes. Reading verifies the checksum and
 every bound before it trusts a field, raises Corrupt naming the file otherwise, and copies nothing:
 the tables of the epoch are views into the buffer it was given.
 """

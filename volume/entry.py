@@ -3,7 +3,7 @@
 Body = blocks, footer, trailer. The trailer (length and checksum of the footer) ends the object, so that the tail of an
 object is enough for recovery. Kinds: DATA (runs that were written or zeroed), MOVE (runs that the collector copied: each
 counts only where the map still names its source), END (the log goes on under another branch).
-All numbers are little-endian; docs/volumes-engine.md has the layout.
+All numbers are little-endian; docs/internals/volumes-engine.md has the layout.
 """
 
 from __future__ import annotations

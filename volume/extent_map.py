@@ -1,6 +1,6 @@
 """Which block of a volume lies where: leaves of a fixed span, made when something is written there. Pure.
 
-Promises: compact (docs/volumes-engine.md has the figures), exact, and quick for one block. A run that is zeroed where
+Promises: compact (docs/internals/volumes-engine.md has the figures), exact, and quick for one block. A run that is zeroed where
 nothing was ever written leaves no trace: it reads as zeros either way.
 """
 

@@ -2,7 +2,7 @@
 
 An attachment deletes dead objects at its checkpoints, but an idle or detached volume writes none.
 This module deletes them without attaching, so it does not fence a running writer. It follows the
-same rules as a checkpoint (docs/volumes-engine.md, "Giving back space").
+same rules as a checkpoint (docs/internals/volumes-engine.md, "Giving back space").
 """
 
 from __future__ import annotations

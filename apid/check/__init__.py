@@ -1,1 +1,1 @@
-"""What services, hosts and the ring say about each other, compared: `ringstack check cloud` (docs/check-cloud.md)."""
+"""What services, hosts and the ring say about each other, compared: `ringstack check cloud` (docs/operations/check-cloud.md)."""

@@ -112,7 +112,7 @@ def certificate(end: dt.datetime | None, now: dt.datetime) -> Iterator[Finding]:
     """How long the certificate for HTTPS still holds. Pure."""
     if end is not None:
         days = (end - now).days
-        advice = "" if days >= CERTIFICATE_DAYS_MIN else "; renew it (see docs/https.md)"
+        advice = "" if days >= CERTIFICATE_DAYS_MIN else "; renew it (see docs/operations/https.md)"
         yield Finding("certificate", days >= CERTIFICATE_DAYS_MIN, f"ends in {days} days{advice}")
 
 

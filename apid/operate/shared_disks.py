@@ -37,7 +37,9 @@ def describe_shared_disks(file_systems: Mapping[str, int], ring_device_count: in
     for name, file_system in file_systems.items():
         groups[file_system].append(name)
     names = max(groups.values(), key=len, default=[])
-    remedy = "Add devices on separate disks with `ringstack ring add` (see docs/rebalance.md)"
+    remedy = (
+        "Add devices on separate disks with `ringstack ring add` (see docs/operations/rebalance.md)"
+    )
     if ring_device_count == 1:
         return f"The cloud has only one device, so one disk failure loses all data. {remedy}"
     if len(names) == ring_device_count:

@@ -19,7 +19,7 @@ from core.installation import Installation
 from networkd.agent import settings
 
 AGENT = "network"
-PAGE = "docs/networks.md"
+PAGE = "docs/guides/networks.md"
 FORWARDING = Path("/proc/sys/net/ipv4/ip_forward")
 TRANSLATES = re.compile(r"\b(masquerade|snat)\b")
 

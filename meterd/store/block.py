@@ -1,6 +1,6 @@
 """Blocks: immutable objects with many metrics, for each a column of timestamps and one of values, and an index at the end. Pure.
 
-Format: docs/formats/points.md. The same points give the same bytes. A long series is several chunks, one after the other in time, so
+Format: docs/reference/formats/points.md. The same points give the same bytes. A long series is several chunks, one after the other in time, so
 that any part of it is read without the rest. Each column has its checksum, and so has the index.
 """
 

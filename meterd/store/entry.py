@@ -1,6 +1,6 @@
 """Entries of the log: what was written together, and which metrics were forgotten before that. Pure.
 
-Format: docs/formats/points.md. An entry ends with a checksum of itself.
+Format: docs/reference/formats/points.md. An entry ends with a checksum of itself.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """The extensions of the Networking API that are built: alias, name and what they add. Pure.
 
-The list tells the truth: clients ask it what they may use, so what is half there is not in it (docs/conformance-network.md).
+The list tells the truth: clients ask it what they may use, so what is half there is not in it (docs/reference/conformance-network.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Keys and values of the index (docs/formats/index.md). Pure.
+"""Keys and values of the index (docs/reference/formats/device-index.md). Pure.
 
 The first byte of a key is its table:
 R range name -> register row     E expiry range name -> (empty), ordered by time

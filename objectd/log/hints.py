@@ -1,4 +1,4 @@
-"""Hints beside sealed segments: what an index needs of a segment, without its bodies (docs/formats/log.md).
+"""Hints beside sealed segments: what an index needs of a segment, without its bodies (docs/reference/formats/log.md).
 
 After a power loss the index is built again from the whole log. A hint holds the header, key and head of each record of
 its segment, and of registers the part of the body that the index keeps, so that what the segment mostly consists

@@ -1,4 +1,4 @@
-"""Records of the log: what is on disk, byte for byte (docs/formats/log.md). Pure.
+"""Records of the log: what is on disk, byte for byte (docs/reference/formats/log.md). Pure.
 
 header (48 bytes) | key | head | body. The checksum in the header covers header, key and head; the body
 is covered by digests inside the head (registers) or by its block sums (blobs), so a record can be

@@ -1,7 +1,7 @@
 """`AWS::EC2::*` of networks: a VPC is a network with a router of its own.
 
 All subnets of a VPC reach each other, and the outer network once a gateway is attached, whatever route tables say: these hold
-further routes alone. docs/cloudformation.md says so to users.
+further routes alone. docs/guides/cloudformation.md says so to users.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ def cloud(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 
 
 def test_a_playbook_makes_and_removes_an_environment(cloud: RunningCloud) -> None:
-    """The playbook of docs/clients.md as it stands; nothing of it is left."""
+    """The playbook of docs/guides/clients.md as it stands; nothing of it is left."""
     commands = tool_install.environment(VENV, *PACKAGES)
     directory = cloud.data.parent
     shutil.copy(ROOT / "docs" / "examples" / "environment.yml", directory)

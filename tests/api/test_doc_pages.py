@@ -26,12 +26,12 @@ def fresh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCloud]:
 @pytest.mark.parametrize(
     ("page", "blocks"),
     [
-        pytest.param("identity.md", 8, marks=pytest.mark.long),
-        pytest.param("block-storage.md", 8, marks=pytest.mark.long),
-        ("images.md", 6),
-        ("iam.md", 2),
-        ("versions.md", 3),
-        pytest.param("networks.md", 6, marks=pytest.mark.long),
+        pytest.param("guides/identity.md", 8, marks=pytest.mark.long),
+        pytest.param("guides/block-storage.md", 8, marks=pytest.mark.long),
+        ("guides/images.md", 6),
+        ("guides/iam.md", 2),
+        ("guides/versions.md", 3),
+        pytest.param("guides/networks.md", 6, marks=pytest.mark.long),
     ],
 )
 def test_a_page_is_true(page: str, blocks: int, fresh: RunningCloud, tmp_path: Path) -> None:

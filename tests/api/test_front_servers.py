@@ -1,4 +1,4 @@
-"""People's tools reach a cloud through the servers that stand in front of it, each set up as docs/https.md says."""
+"""People's tools reach a cloud through the servers that stand in front of it, each set up as docs/operations/https.md says."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from tests.support.running_cloud import RunningCloud, differences, make_tree
 from tests.support.two_node_lab import until
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
-PAGE = Path(__file__).parents[2] / "docs" / "https.md"
+PAGE = Path(__file__).parents[2] / "docs" / "operations/https.md"
 ODD = ("a b+c%20d.txt", "größe/é.txt", "q?&=#.txt", "dots/...txt")
 
 

@@ -1,4 +1,4 @@
-"""The functional tests of heat-tempest-plugin, with real guests. What it says is in docs/conformance-orchestration.md."""
+"""The functional tests of heat-tempest-plugin, with real guests. What it says is in docs/reference/conformance-orchestration.md."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """A day's work on images with the clients that people use: openstacksdk and python-glanceclient.
 
-`openstack image …` is in docs/images.md, which is run by another test.
+`openstack image …` is in docs/guides/images.md, which is run by another test.
 """
 
 from __future__ import annotations

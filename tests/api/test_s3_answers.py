@@ -17,7 +17,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 VERSION = "5.2.7"
 PACKAGES = (f"moto[server]=={VERSION}", "pytest==9.0.2", "pandas==2.3.3", "freezegun==1.5.5")
 HOME = Path(tempfile.gettempdir()) / "ringstack-moto"
-MISSING = "select or logging or lambda"  # what docs/conformance-s3.md says is not built
+MISSING = "select or logging or lambda"  # what docs/reference/conformance-s3.md says is not built
 TEST_COUNT_MIN = 60
 OTHERWISE = {  # a cloud has one region, whose name may be given; listings do not tell checksums; the last asks Amazon itself
     "test_create_bucket_with_wrong_location_constraint[us-east-1]",

@@ -1,7 +1,7 @@
 """Tempest, OpenStack's own conformance suite: `tempest.api.identity` in full.
 
 It has its own cloud, because its tests of password rules need a service with these rules. What does not pass is listed here with its reason, as in
-docs/conformance-identity.md; a test that passes although it is listed fails the run too.
+docs/reference/conformance-identity.md; a test that passes although it is listed fails the run too.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Tempest's `tempest.api.compute` against a cloud of real processes with two hosts whose machines exist only in memory.
 
 A part of it, which takes a minute and a half; TEMPEST_COMPUTE in the environment is another regular expression. What the whole
-says is in docs/conformance-compute.md.
+says is in docs/reference/conformance-compute.md.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ PART = (
     r"|volumes\.test_attach_volume\.AttachVolumeTestJSON)"
 )
 TEST_COUNT_MIN = 110
-FAILING = {  # docs/conformance-compute.md says why
+FAILING = {  # docs/reference/conformance-compute.md says why
     "admin.test_assisted_volume_snapshots.VolumesAssistedSnapshotsTest.test_volume_assisted_snapshot_create_delete",
     "servers.test_server_actions.ServerActionsV293TestJSON.test_rebuild_volume_backed_server",
 }

@@ -2,7 +2,7 @@
 
 It runs twice, because one part of it (lists of images of many formats) uploads noise under every format it is told of, which a
 service that looks at bytes refuses: that part gets the formats whose bytes may be anything. What is skipped, and why, is in
-docs/conformance-image.md; a test that fails, or is skipped and not listed, fails here.
+docs/reference/conformance-image.md; a test that fails, or is skipped and not listed, fails here.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Tempest's `tempest.api.network` against a cloud of real processes, and a host that reports what it is told as done.
 
-What is skipped, and why, is in docs/conformance-network.md; a test that fails, or is skipped and not listed, fails here.
+What is skipped, and why, is in docs/reference/conformance-network.md; a test that fails, or is skipped and not listed, fails here.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Tempest's `tempest.api.object_storage` against a cloud of real processes; what fails, and why, is in docs/conformance-swift.md."""
+"""Tempest's `tempest.api.object_storage` against a cloud of real processes; what fails, and why, is in docs/reference/conformance-swift.md."""
 
 from __future__ import annotations
 

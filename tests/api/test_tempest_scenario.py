@@ -1,7 +1,7 @@
 """Tempest's `tempest.scenario`, which logs in to real guests, against a cloud of two machines.
 
 It takes half an hour. TEMPEST_SCENARIO in the environment is a regular expression for a part of it. What it says is in
-docs/conformance-compute.md.
+docs/reference/conformance-compute.md.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Tempest's `tempest.api.volume` against a cloud of real processes: all that needs no compute service.
 
-What is skipped, and why, is in docs/conformance-block.md; a test that fails, or is skipped and not listed, fails here.
+What is skipped, and why, is in docs/reference/conformance-block.md; a test that fails, or is skipped and not listed, fails here.
 """
 
 from __future__ import annotations

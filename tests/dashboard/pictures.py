@@ -1,4 +1,4 @@
-"""`make pictures`: those of docs/console.md anew, of a cloud that is made for them and removed again."""
+"""`make pictures`: those of docs/guides/console.md anew, of a cloud that is made for them and removed again."""
 
 from __future__ import annotations
 

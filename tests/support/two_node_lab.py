@@ -43,7 +43,7 @@ class Machines:
             self.beta = self.join("beta")
 
     def open_to_other_nodes(self) -> None:
-        """Restart alpha on its network address, as docs/nodes.md describes."""
+        """Restart alpha on its network address, as docs/operations/nodes.md describes."""
         self.alpha.down()
         self.alpha.up(*self._listens(0), guests=True)
         self._cloud = OpenStack(Installation(self.alpha.data))

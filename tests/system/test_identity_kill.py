@@ -16,7 +16,7 @@ from tests.support.running_cloud import RunningCloud, kill, wait_gone
 
 KILLS = 3
 LOGIN_AGAIN_S = 3.0
-PUSHED_S = 1.0  # what docs/identity.md promises
+PUSHED_S = 1.0  # what docs/guides/identity.md promises
 
 
 @pytest.fixture(scope="module")

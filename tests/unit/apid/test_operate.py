@@ -27,7 +27,7 @@ from tests.support.operate_harness import ACCOUNT, OperateSite
 from tests.support.virtual_time import World, run
 from tests.unit.proxy_repair.test_repair import draft, pieces
 
-PAGE = Path(__file__).parents[3] / "docs" / "operate.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference/operate.md"
 ROWS = Path(__file__).parents[2] / "access" / "operate.yaml"
 Work = Callable[[OperateSite], Awaitable[None]]
 
@@ -60,7 +60,7 @@ def test_administrators_alone_get_in(tmp_path: Path) -> None:
 
 
 def test_the_page_lists_every_operation(tmp_path: Path) -> None:
-    """docs/operate.md, compared with the routing table."""
+    """docs/reference/operate.md, compared with the routing table."""
     site = OperateSite(tmp_path)
     page = PAGE.read_text()
     served = {

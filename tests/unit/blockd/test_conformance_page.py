@@ -1,4 +1,4 @@
-"""docs/conformance-block.md lists what is served, operation by operation, with its version and the rule that guards it."""
+"""docs/reference/conformance-block.md lists what is served, operation by operation, with its version and the rule that guards it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from core.api.microversion import version_text
 from core.api.route import OWN, PUBLIC, Route
 from tests.support.block_harness import BlockStorageHarness
 
-PAGE = Path(__file__).parents[3] / "docs" / "conformance-block.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-block.md"
 ROW = re.compile(
     r"^\| `(?P<operation>[A-Z]+ /[^`]*)` \| (?P<since>3\.\d+) \| (?P<rule>[^|]+) \|$", re.MULTILINE
 )

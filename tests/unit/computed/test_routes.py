@@ -127,14 +127,14 @@ def served(site: ComputeHarness) -> list[str]:
 
 
 def test_the_page_lists_every_operation_and_no_other(shared: ComputeHarness) -> None:
-    page = (DOCS / "conformance-compute.md").read_text()
+    page = (DOCS / "reference/conformance-compute.md").read_text()
     listed = [line for line in page.splitlines() if line.startswith("| `") and " /" in line[:14]]
     assert sorted(listed) == served(shared)
     assert f"{len(listed)} operations" in page
 
 
 def test_the_drawing_of_a_servers_life_is_made_of_the_table() -> None:
-    assert drawing() in (DOCS / "servers.md").read_text()
+    assert drawing() in (DOCS / "guides/servers.md").read_text()
 
 
 def test_every_state_has_a_word_and_every_task_leads_back() -> None:

@@ -82,8 +82,8 @@ def test_a_list_is_read_back() -> None:
 
 
 def test_the_file_is_as_documented() -> None:
-    """Every key in docs/formats/node.md, in its order, and no other."""
-    text = (Path(__file__).parents[3] / "docs" / "formats" / "node.md").read_text()
+    """Every key in docs/reference/formats/node.md, in its order, and no other."""
+    text = (Path(__file__).parents[3] / "docs" / "reference" / "formats" / "node.md").read_text()
     table = text[text.index("## The list of nodes") : text.index("## Join tokens")]
     keys = re.findall(r"^\| `(\w+)` \|", table, re.MULTILINE)
     document = json.loads(encode_signed(Signed(LIST, b"s" * 64)))

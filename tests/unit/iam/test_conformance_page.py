@@ -1,4 +1,4 @@
-"""docs/conformance-iam.md lists every action that is built, with who may do it and its parameters."""
+"""docs/reference/conformance-iam.md lists every action that is built, with who may do it and its parameters."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from apid.iam.app import IAM, STS, Service
 from apid.iam.rules import CHANGE
 
-PAGE = Path(__file__).parents[3] / "docs" / "conformance-iam.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-iam.md"
 ROW = re.compile(r"^\| (\w+) \| ([^|]+) \| ([^|]+) \|$", re.MULTILINE)
 
 

@@ -1,4 +1,4 @@
-"""docs/conformance-image.md lists what is served, operation by operation, with the rule that guards it."""
+"""docs/reference/conformance-image.md lists what is served, operation by operation, with the rule that guards it."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 from core.api.route import OWN, PUBLIC
 from tests.support.image_harness import ImageHarness
 
-PAGE = Path(__file__).parents[3] / "docs" / "conformance-image.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-image.md"
 ROW = re.compile(r"^\| `(?P<method>[A-Z]+) (?P<path>[^`]+)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)
 GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 

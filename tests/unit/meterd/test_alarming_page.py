@@ -1,4 +1,4 @@
-"""docs/conformance-alarming.md lists what is served, with the rule that guards it."""
+"""docs/reference/conformance-alarming.md lists what is served, with the rule that guards it."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from core.api.route import OWN, PUBLIC
 from meterd.alarms.app import routes_of
 from tests.support.telemetry_harness import MeterSite
 
-PAGE = Path(__file__).parents[3] / "docs" / "conformance-alarming.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-alarming.md"
 ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)
 WORDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 

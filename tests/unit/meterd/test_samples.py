@@ -22,7 +22,7 @@ from tests.support.telemetry_harness import MeterSite
 
 START_US, MINUTE_US = 1_700_000_000_000_000, 60_000_000
 SIZES = {"a": ("demo", (1, 2, 4, 8)), "b": ("demo", (10, 20)), "c": ("other", (100,))}
-PAGE = Path(__file__).parents[3] / "docs" / "conformance-telemetry.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-telemetry.md"
 
 
 @pytest.fixture(scope="module")

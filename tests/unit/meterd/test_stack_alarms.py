@@ -75,7 +75,7 @@ def test_an_alarm_that_cannot_be_is_the_reason_why_its_stack_fails(site: MeterSi
 
 def test_the_group_of_the_manual_grows_when_its_servers_are_busy(site: MeterSite) -> None:
     """From what hosts measure to one server more."""
-    page = Path("docs/conformance-alarming.md").read_text()
+    page = Path("docs/reference/conformance-alarming.md").read_text()
     template = page.partition("```yaml")[2].partition("```")[0]
     given = {"image": IMAGE, "flavor": "f1", "network": NETWORK}
     others = sum(len(host.machines) for host in site.fakes.values())

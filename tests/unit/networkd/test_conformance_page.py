@@ -1,4 +1,4 @@
-"""docs/conformance-network.md lists what is served, operation by operation, and every extension."""
+"""docs/reference/conformance-network.md lists what is served, operation by operation, and every extension."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from core.api.route import OWN, PUBLIC
 from networkd.api.extensions import EXTENSIONS
 from tests.support.network_harness import NetworkHarness
 
-PAGE = Path(__file__).parents[3] / "docs" / "conformance-network.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-network.md"
 ROW = re.compile(r"^\| `(?P<operation>[A-Z]+ /[^`]*)` \| (?P<rule>[^|]+) \|$", re.MULTILINE)
 GUARDS = {PUBLIC: "nobody: public", OWN: "any valid token"}
 

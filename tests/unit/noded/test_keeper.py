@@ -279,8 +279,8 @@ def test_a_node_may_be_reached_elsewhere(alpha: Installation, tmp_path: Path) ->
 
 
 def test_messages_are_as_documented() -> None:
-    """Numbers and fields in docs/formats/node.md are those of the code."""
-    text = (Path(__file__).parents[3] / "docs" / "formats" / "node.md").read_text()
+    """Numbers and fields in docs/reference/formats/node.md are those of the code."""
+    text = (Path(__file__).parents[3] / "docs" / "reference" / "formats" / "node.md").read_text()
     rows = re.findall(r"^\| ([A-Z]+) \| (\d+) \|.*\| (.*) \| (.*) \|$", text, re.MULTILINE)
     assert {name: int(number) for name, number, _, _ in rows} == {
         name: getattr(wire, name)

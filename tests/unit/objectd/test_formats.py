@@ -17,7 +17,7 @@ from objectd.index.rows import BlobRow, PartitionDigest, RegisterRow, StatsRow
 from objectd.log import record as records
 from objectd.log.record import LogPosition
 
-DOCS = Path(__file__).parents[3] / "docs" / "formats"
+DOCS = Path(__file__).parents[3] / "docs" / "reference" / "formats"
 BALLOT = bytes.fromhex("00000001" + "0000000000000002" + "00000003")
 
 
@@ -115,6 +115,6 @@ def test_the_documents_name_every_operation_kind_and_status() -> None:
     kinds = ["BLOB", "REGISTER", "CEILING", "FENCE", "DROP", "GROUP", "DROP_PIECES"]
     for name in [*kinds, "FLOOR", "FORGET", "GENERATION", "TOUCH"]:
         assert f"| {getattr(records, name)} | {name} |" in log
-    index = (DOCS / "index.md").read_text()
+    index = (DOCS / "device-index.md").read_text()
     sizes = [int(size) for size in re.findall(r"(?:row|Tally) \((\d+) bytes", index)]
     assert sizes == [rows._REGISTER.size, rows._BLOB.size, rows._STATS.size, rows._TALLY.size]

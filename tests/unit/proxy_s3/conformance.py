@@ -1,4 +1,4 @@
-"""The table of docs/conformance-s3.md, made of the routing table and of the remarks that stand in it.
+"""The table of docs/reference/conformance-s3.md, made of the routing table and of the remarks that stand in it.
 
 `python -m tests.unit.proxy_s3.conformance` writes it again after an operation has been built.
 """
@@ -12,7 +12,7 @@ from pathlib import Path
 from proxy.s3.app import HANDLERS
 from proxy.s3.route import OPERATIONS
 
-PAGE = Path(__file__).parents[3] / "docs" / "conformance-s3.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-s3.md"
 _ROW = re.compile(r"^\| (\w+) \| (?:yes|no \(501\)) \| (.*) \|\n", re.MULTILINE)
 _COUNT = re.compile(r"^\d+ of \d+ operations are built, \d+ of which", re.MULTILINE)
 

@@ -6,7 +6,7 @@ import pathlib
 
 from proxy.swift import app as swift_app
 
-PAGE = pathlib.Path(__file__).parents[3] / "docs" / "conformance-swift.md"
+PAGE = pathlib.Path(__file__).parents[3] / "docs" / "reference/conformance-swift.md"
 TABLES = {
     "account": swift_app.ACCOUNT,
     "container": swift_app.CONTAINER,

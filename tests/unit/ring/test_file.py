@@ -22,7 +22,7 @@ def forge(position: int, patch: bytes) -> bytes:
 
 
 def test_the_header_is_laid_out_as_documented() -> None:
-    """docs/formats/ring.md, field by field."""
+    """docs/reference/formats/ring.md, field by field."""
     head = struct.unpack_from("<8sHBBHHQQQQ", DATA)
     assert head[:8] == (MAGIC, 2, 6, 3, 3, 0, 1, 7)
     assert head[9] == len(DATA)

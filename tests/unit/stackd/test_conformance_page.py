@@ -1,4 +1,4 @@
-"""docs/conformance-orchestration.md lists what is served, with the rule that guards it, and all types."""
+"""docs/reference/conformance-orchestration.md lists what is served, with the rule that guards it, and all types."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from core.api.route import PUBLIC
 from stackd.resources.registry import KINDS
 from tests.support.orchestration_harness import OrchestrationHarness
 
-PAGE = Path(__file__).parents[3] / "docs" / "conformance-orchestration.md"
+PAGE = Path(__file__).parents[3] / "docs" / "reference/conformance-orchestration.md"
 ROW = re.compile(r"^\| `([A-Z]+ /[^`]*)` \| ([^|]+) \|$", re.MULTILINE)
 
 

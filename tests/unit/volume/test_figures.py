@@ -1,4 +1,4 @@
-"""Figures that docs/volumes-engine.md states, at a size that a test can afford."""
+"""Figures that docs/internals/volumes-engine.md states, at a size that a test can afford."""
 
 from __future__ import annotations
 
