@@ -19,7 +19,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # After `sudo make`, whoever owns the clone can go on installing without.
 HAND_OVER = [ -O . ] || [ "$$(id -u)" != 0 ] || chown -hR --reference=. $(VENV)
 
-.PHONY: help setup dev guests install up test long fmt lint types imports tidy quick sim databases api system bench pictures clean
+.PHONY: help setup dev guests install up test long fmt lint types imports tidy quick sim databases api system bench pictures docs clean
 
 help: ## Show this list
 	@awk -F':.*## ' '/^[a-z]+:.*## / {printf "  make %-8s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -90,6 +90,11 @@ bench: $(RUN_STAMP) ## Load benchmark
 
 pictures: dev ## The pictures of docs/guides/console.md, made anew
 	@$(BIN)/python -m tests.dashboard.pictures
+
+docs: ## Build the documentation site in build/docs; a broken link fails the build
+	@test -x $(VENV)/docs/bin/mkdocs || { "$(PYTHON)" -m venv $(VENV)/docs && \
+		$(VENV)/docs/bin/pip --disable-pip-version-check -q install -r requirements-docs.txt; }
+	@$(VENV)/docs/bin/mkdocs build
 
 clean: ## Remove the virtual environment and caches
 	@rm -rf $(VENV) .mypy_cache .ruff_cache .pytest_cache .hypothesis
